@@ -17,13 +17,12 @@ const FALLBACK_TIME: u64 = 1_577_836_800;
 const TIME_MARGIN: u64 = 86_400;
 
 fn main() -> std::io::Result<()> {
-    // A debug build has several times as many pages to relocate in each process (docs/decisions/0011).
-    if std::env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
-        println!("cargo::rustc-link-arg-bins=-no-pie");
+    println!("cargo::rustc-check-cfg=cfg(node)");
+    let is_linux = std::env::var("CARGO_CFG_TARGET_OS").is_ok_and(|system| system == "linux");
+    if is_linux && std::env::var_os("CARGO_FEATURE_NODE").is_some() {
+        configure_node();
     }
 
-    // See src/sys.rs.
-    println!("cargo::rustc-link-arg-bins=-Wl,--wrap=clock_gettime");
     println!("cargo::rerun-if-changed=build.rs");
 
     let sources = [|| Some(ARCHIVED.to_owned()), from_git, from_cargo_checkout];
@@ -34,6 +33,19 @@ fn main() -> std::io::Result<()> {
 
     println!("cargo::rustc-env=SKEIN_BUILD_TIME={}", build_time().saturating_sub(TIME_MARGIN));
     console::build()
+}
+
+/// Any other build is only a client (src/platform.rs).
+fn configure_node() {
+    println!("cargo::rustc-cfg=node");
+
+    // A debug build has several times as many pages to relocate in each process (docs/decisions/0011).
+    if std::env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
+        println!("cargo::rustc-link-arg-bins=-no-pie");
+    }
+
+    // See src/sys.rs.
+    println!("cargo::rustc-link-arg-bins=-Wl,--wrap=clock_gettime");
 }
 
 /// The date of the commit, so that builds are reproducible. A date in the future would make every clock suspect.

@@ -3,12 +3,14 @@
 //! Like a load, a build succeeds once two nodes have the image.
 
 pub(crate) mod commit;
+pub(crate) mod remote;
 mod step;
 
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
+use api::Object;
 use api::skein_v1::{BuildEvent, BuildRequest};
 use bytes::Bytes;
 use images::build::{BuildHost, LineError, Run, StepResult};
@@ -22,6 +24,7 @@ use crate::clock;
 use crate::images::{ImageError, Images, UNTAGGED, build_cache, copies, find, parse_name, platforms, pulls};
 use crate::network::FabricHandle;
 use crate::pods::addresses::Addresses;
+use remote::{RemoteUser, Slots};
 
 /// What a build needs: the images, and a container with a network for each RUN step.
 pub struct Builder {
@@ -29,12 +32,15 @@ pub struct Builder {
     pub runtime: Arc<Runtime>,
     pub fabric: FabricHandle,
     pub addresses: Arc<Addresses>,
+    pub slots: Slots,
 }
 
-/// Builds on this node and sends the progress to `lines`. Aborts when the receiver is dropped.
+/// Builds on this node and sends the progress to `lines`. Aborts when the receiver is dropped. Without a
+/// `user`, the build is root's.
 pub async fn run(
     builder: Arc<Builder>,
     request: BuildRequest,
+    user: Option<Arc<RemoteUser>>,
     lines: Sender<Bytes>,
 ) -> Result<Digest, LineError> {
     let build_error = |error: &dyn std::fmt::Display| LineError { line: 0, message: error.to_string() };
@@ -45,6 +51,7 @@ pub async fn run(
 
     let host = Host {
         builder: builder.clone(),
+        user: user.clone(),
         network: request.network,
         hosts: request.hosts,
         lines,
@@ -72,6 +79,13 @@ pub async fn run(
         return Ok(image.manifest);
     }
 
+    // Access to a repository may have been revoked during the build.
+    if let Some(user) = user {
+        for tag in &request.tags {
+            user.images.check_tag(tag).map_err(|error| build_error(&error))?;
+        }
+    }
+
     record_image(&builder.images, &image, &request.tags).await.map_err(|error| build_error(&error))
 }
 
@@ -90,6 +104,7 @@ async fn record_image(images: &Images, image: &Loaded, tags: &[String]) -> Resul
 
 struct Host {
     builder: Arc<Builder>,
+    user: Option<Arc<RemoteUser>>,
     network: Option<String>,
     hosts: Vec<(String, String)>,
     lines: Sender<Bytes>,
@@ -97,6 +112,32 @@ struct Host {
 }
 
 impl Host {
+    /// Set for a user who is not an administrator.
+    fn cache_scope(&self) -> Option<String> {
+        self.user.as_ref()?.cache_scope()
+    }
+
+    fn cache_key(&self, step: &Digest) -> Digest {
+        self.cache_scope().map_or(*step, |scope| Digest::of(format!("{step} {scope}").as_bytes()))
+    }
+
+    async fn base_image(&self, name: &str) -> io::Result<Object> {
+        if let Some(user) = &self.user {
+            return self
+                .until_disconnect(async { user.images.base_image(name).await.map_err(io::Error::other) })
+                .await;
+        }
+
+        // The client has already pulled the images that it could foresee, with its credentials.
+        let images = &self.builder.images;
+        let request = pulls::PullRequest { reference: name.into(), typed: true, ..Default::default() };
+        let stored = find(&images.cluster.store.view(), name);
+        match stored {
+            Some(image) if !platforms::is_pending(&image, api::ARCHITECTURE) => Ok(image),
+            _ => images.pull(&request).await.map_err(io::Error::other),
+        }
+    }
+
     async fn send_progress(&self, progress: BuildEvent) -> io::Result<()> {
         self.lines
             .send(format!("{}\n", json!(progress)).into())
@@ -119,28 +160,22 @@ impl BuildHost for Host {
     }
 
     fn fetch_image(&self, name: &str) -> io::Result<Digest> {
-        let images = &self.builder.images;
-        let fetch = async {
-            // The client has already pulled the images that it could foresee, with its credentials.
-            let request = pulls::PullRequest { reference: name.into(), typed: true, ..Default::default() };
-            let image = match find(&images.cluster.store.view(), name) {
-                Some(image) if !platforms::is_pending(&image, api::ARCHITECTURE) => image,
-                _ => images.pull(&request).await?,
-            };
-            platforms::check(&image)?;
+        let image = self.tokio.block_on(self.base_image(name))?;
+        platforms::check(&image).map_err(io::Error::other)?;
 
-            images.fetch_all(&image).await
-        };
-
-        self.tokio.block_on(fetch).map_err(io::Error::other)
+        self.tokio.block_on(self.builder.images.fetch_all(&image)).map_err(io::Error::other)
     }
 
     fn cache_get(&self, key: &Digest) -> Option<StepResult> {
-        self.tokio.block_on(build_cache::get(&self.builder.images, key))
+        self.tokio.block_on(build_cache::get(&self.builder.images, &self.cache_key(key)))
     }
 
     fn cache_put(&self, key: &Digest, result: &StepResult) {
-        self.tokio.block_on(build_cache::put(&self.builder.images.cluster.store, key, *result));
+        self.tokio.block_on(build_cache::put(
+            &self.builder.images.cluster.store,
+            &self.cache_key(key),
+            *result,
+        ));
     }
 
     fn run(&self, run: Run) -> io::Result<Option<Layer>> {
@@ -148,6 +183,13 @@ impl BuildHost for Host {
     }
 
     fn download(&self, url: &str, to: &mut File) -> io::Result<()> {
+        // The agent would use the node's network and proxy.
+        if self.user.as_ref().is_some_and(|user| user.tenant.is_some()) {
+            return Err(io::Error::other(
+                "only an administrator can ADD a URL: download it in a RUN step, with curl or wget",
+            ));
+        }
+
         self.tokio.block_on(self.until_disconnect(images::registry::download(url, to)))
     }
 

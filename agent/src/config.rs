@@ -13,8 +13,8 @@ pub use ipv6::{Ipv6Addresses, Ipv6Error};
 pub use netfabric::ChecksumOffload;
 use nix::unistd::Gid;
 
-/// UDP port of the mesh.
-pub const MESH_PORT: u16 = 7443;
+pub use api::members::MESH_PORT;
+
 /// TCP port of the API, the same as in Kubernetes.
 pub const API_PORT: u16 = 6443;
 /// The runtime handler that every node has.

@@ -13,15 +13,14 @@ use std::sync::Arc;
 
 use api::errors::ApiError;
 use api::kinds::Kind;
+use api::skein_v1::pruning::is_gone_or_needed;
+pub use api::skein_v1::pruning::{Pruned, PrunedImages, PrunedVolumes};
 use api::{Object, keys};
 use raft_store::View;
-use serde::{Deserialize, Serialize};
 
 use crate::access::{Attributes, Caller, Deletion};
 use crate::objects::{Freshness, Objects, Target};
 use crate::store::shared_object;
-pub use images::PrunedImages;
-pub use volumes::PrunedVolumes;
 
 /// The field manager of the objects that are written here.
 const FIELD_MANAGER: &str = "skein";
@@ -90,42 +89,6 @@ impl Context<'_> {
         }
         result
     }
-}
-
-/// What a prune has removed, also if it failed part of the way.
-#[derive(Default, Serialize, Deserialize)]
-pub struct Pruned<T> {
-    pub removed: Vec<T>,
-    pub failure: Option<PruneFailure>,
-}
-
-/// The error that ended a prune.
-#[derive(Serialize, Deserialize)]
-pub struct PruneFailure {
-    /// An HTTP status code.
-    pub code: u16,
-    pub message: String,
-}
-
-impl<T> Pruned<T> {
-    /// Adds the result of one removal, and returns whether the prune continues.
-    fn record(&mut self, result: Result<T, ApiError>) -> bool {
-        match result {
-            Ok(item) => self.removed.push(item),
-            Err(error) if is_gone_or_needed(&error) => {}
-            Err(error) => {
-                self.failure =
-                    Some(PruneFailure { code: error.code_and_reason().0, message: error.to_string() });
-            }
-        }
-
-        self.failure.is_none()
-    }
-}
-
-/// Whether a removal failed because its object was deleted, recreated or taken into use.
-fn is_gone_or_needed(error: &ApiError) -> bool {
-    matches!(error, ApiError::NotFound { .. } | ApiError::Conflict { .. } | ApiError::FieldConflict { .. })
 }
 
 pub(crate) fn stored_object(view: &View, kind: &Kind, namespace: &str, name: &str) -> Option<Arc<Object>> {

@@ -42,9 +42,6 @@ pub const MEMBERS_FILE: &str = "members.json";
 /// The WireGuard keys, and the last encryption setting.
 pub const ENCRYPTION_FILE: &str = "encryption.json";
 
-/// Bytes of a large file that are written between two syncs. This bounds the delay of the store's own syncs.
-pub const SYNC_INTERVAL_BYTES: usize = 8 << 20;
-
 /// This node as a member of a cluster.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Identity {
@@ -349,7 +346,7 @@ fn write_synced<P: AsRef<[u8]>>(path: &Path, chunks: impl Iterator<Item = P>) ->
         file.write_all(chunk.as_ref())?;
         unsynced += chunk.as_ref().len();
 
-        if unsynced >= SYNC_INTERVAL_BYTES {
+        if unsynced >= portable::SYNC_INTERVAL_BYTES {
             file.sync_data()?;
             unsynced = 0;
         }

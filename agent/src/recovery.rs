@@ -18,12 +18,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+pub use api::skein_v1::recovery::{RecoveryRecord, Schedule, Survivor, Verdict};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
-pub use backup::Schedule;
-use claim::{Claimant, RecoveryClaim};
+use claim::RecoveryClaim;
 
 /// The prefix of the recovery audit records. The new epoch's number follows.
 pub const RECOVERY_AUDIT_PREFIX: &str = "s/recovered/";
@@ -55,52 +54,6 @@ pub fn next_epoch(epoch: u64, random: u64) -> u64 {
 pub fn epoch_number(epoch: u64) -> u64 {
     // The first binaries used a plain counter without random bits.
     if epoch >> 32 == 0 { epoch } else { epoch >> 32 }
-}
-
-/// A surviving node's report on its store.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Survivor {
-    pub name: String,
-    /// The cluster epoch that it belongs to.
-    pub epoch: u64,
-    /// It is in contact with a leader that a majority has confirmed.
-    pub led: bool,
-    /// Term and index of the last entry of its log.
-    pub last: (u64, u64),
-    /// Its commit index.
-    pub commit: u64,
-    /// The node that it knows to have claimed the next epoch. Itself, if it is about to start that epoch.
-    #[serde(default)]
-    pub awaits: Option<Claimant>,
-    /// When and why its last attempt to start an epoch failed.
-    #[serde(default)]
-    pub failed: Option<String>,
-    /// Its cluster's past recoveries.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub recoveries: Vec<RecoveryRecord>,
-}
-
-/// How a cluster epoch started.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecoveryRecord {
-    /// The number of recoveries, including this one.
-    pub number: u64,
-    /// The node whose log was used. `last` is the term and index of that log's last entry.
-    pub from: String,
-    pub last: (u64, u64),
-    pub lost: Vec<String>,
-}
-
-impl RecoveryRecord {
-    /// The voters that could continue the older epoch: those that were not declared lost and did not start
-    /// this epoch, if they are a majority. `voters` holds the voter sets known to a node with newer entries,
-    /// each of which needs a majority.
-    fn surviving_majority(&self, voters: &[Vec<String>]) -> Option<Vec<String>> {
-        let survives = |name: &&String| **name != self.from && !self.lost.contains(name);
-        let survivors = |set: &Vec<String>| set.iter().filter(survives).cloned().collect::<Vec<_>>();
-        let has_majority = voters.iter().all(|set| survivors(set).len() * 2 > set.len());
-        has_majority.then(|| voters.first().map(survivors)).flatten()
-    }
 }
 
 /// What a node in an older epoch does when it learns of a newer one.
@@ -176,22 +129,6 @@ pub enum RecoverError {
         "{0} is already in cluster epoch {1}: this node will join it automatically within seconds. If that epoch has no leader, run this command on that node"
     )]
     NewerEpoch(String, u64),
-}
-
-/// The recovery plan.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Verdict {
-    /// The survivor whose log is used.
-    pub best: Survivor,
-    /// The entries at the end of its log that it does not know to be committed. They are kept, which clients
-    /// may not expect.
-    pub unconfirmed: u64,
-    /// All nodes that responded.
-    pub survivors: Vec<Survivor>,
-    /// The members that are left out of the new epoch.
-    pub lost: Vec<String>,
-    /// The non-voters that did not respond. They join later, unless they are told to start their own epoch.
-    pub silent: Vec<String>,
 }
 
 /// Plans a recovery. `voters` and `members` are names, as this node knows them. During a membership change
@@ -465,7 +402,7 @@ mod tests {
     #[test]
     fn no_recovery_starts_while_another_is_claimed() {
         let awaits = |who: &str, whom: &str| Survivor {
-            awaits: Some(Claimant { name: whom.into(), epoch: 1 << 32 }),
+            awaits: Some(claim::Claimant { name: whom.into(), epoch: 1 << 32 }),
             ..survivor(who, (3, 100))
         };
         let plan = |survivors: &[Survivor], lost: &[&str]| {

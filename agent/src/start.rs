@@ -15,7 +15,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use api::errors::ApiError;
+pub use api::members::parse_address;
 use api::network::ClusterNetwork;
+pub use api::skein_v1::recovery::RECOVERY_KEY_HEADER;
 use api::skein_v1::{self, Endpoint};
 use hyper::{Method, Request};
 use netfabric::{Fabric, FabricConfig};
@@ -116,9 +118,6 @@ fn recovery_hint(error: &keyring::OpenError) -> &'static str {
         _ => "",
     }
 }
-
-/// The header that carries the recovery key in a restore request.
-pub const RECOVERY_KEY_HEADER: &str = "skein-recovery-key";
 
 const ALREADY_MEMBER_MESSAGE: &str = "this machine is now a cluster member: see 'skein cluster status'";
 
@@ -417,12 +416,6 @@ async fn submit(requests: mpsc::Sender<SetupRequest>, command: SetupCommand) -> 
         .map_err(|_| ApiError::Internal("the agent stopped while joining; see its log".into()))?;
 
     Ok(json!(result.map_err(ApiError::BadRequest)?))
-}
-
-/// Parses a member's address, with an optional port.
-pub fn parse_address(text: &str) -> Option<SocketAddr> {
-    let with_port = text.parse::<SocketAddr>().ok();
-    with_port.or_else(|| text.parse().ok().map(|ip| SocketAddr::new(ip, crate::config::MESH_PORT)))
 }
 
 /// Executes setup commands until one succeeds.

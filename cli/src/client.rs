@@ -58,7 +58,7 @@ pub enum ClientError {
 }
 
 fn no_agent_message(path: &Path, cause: &std::io::Error) -> String {
-    let drill = path.parent().and_then(agent::drills::local::running).map(|drill| drill.current());
+    let drill = path.parent().and_then(crate::platform::running_drill);
     if let Some(drill) = drill.filter(|drill| drill.kind != api::skein_v1::DrillKind::Isolate) {
         return format!(
             "a drill has stopped the agent on this node for another {}s: use another node, or run 'skein chaos stop'",
@@ -386,13 +386,13 @@ impl Client {
 pub async fn retry_across_restart<T, F: Future<Output = Result<T, ClientError>>>(
     read: impl Fn() -> F,
 ) -> Result<T, ClientError> {
-    let started_at = agent::clock::monotonic();
+    let started_at = portable::clock::monotonic();
     loop {
         match read().await {
             Err(error)
                 if (error.is_unreachable()
                     || matches!(error, ClientError::Broken(_) | ClientError::Starting(_)))
-                    && agent::clock::monotonic().duration_since(started_at) < RESTART_TIMEOUT =>
+                    && portable::clock::monotonic().duration_since(started_at) < RESTART_TIMEOUT =>
             {
                 tokio::time::sleep(RETRY_INTERVAL).await
             }

@@ -5,8 +5,12 @@
 // First, for its macros.
 #[macro_use]
 mod output;
+#[cfg(node)]
+mod allocator;
 mod client;
 mod commands;
+mod platform;
+#[cfg(node)]
 mod sys;
 mod terminal;
 
@@ -18,15 +22,10 @@ use commands::parser::{self, ParseError};
 const EXIT_USAGE: u8 = 2;
 
 fn main() -> ExitCode {
-    runtime::use_builtin_name_services();
-    let mut args = std::env::args_os().skip(1);
-    match args.next().as_deref().and_then(std::ffi::OsStr::to_str) {
-        Some("shim") => return runtime::shim::main(text(args)),
-        Some("nfs-helper") => return runtime::nfs::main(text(args)),
-        Some(runtime::helper::COMMAND) => return agent::start::volume_helper::main(text(args)),
-        Some("oci") => return runtime::oci::main(text(args)),
-        _ => commands::completion::complete_if_requested(),
+    if let Some(code) = platform::run_helper() {
+        return code;
     }
+    commands::completion::complete_if_requested();
 
     let arguments = || std::env::args_os().skip(1).collect();
     let command = match parser::parse(arguments()) {
@@ -64,10 +63,4 @@ fn main() -> ExitCode {
         (Ok(_), Some(failure)) => report_failure(&failure),
         (Ok(code), None) => code,
     }
-}
-
-/// skein passes only valid UTF-8 to its own subprocesses. Their parsers reject anything else as an unknown
-/// argument.
-fn text(args: impl Iterator<Item = std::ffi::OsString>) -> impl Iterator<Item = String> {
-    args.map(|arg| arg.to_string_lossy().into_owned())
 }

@@ -126,6 +126,9 @@ const ROLES: &[(&str, &[&str], &[Row])] = &[
         ],
     ),
     ("skein:discovery", &[AUTHENTICATED], &[("get", "/", "/skein/v1/registry")]),
+    ("skein:repository-owner", &[AUTHENTICATED], &[("get list update", "skein.dev", "ownrepositories")]),
+    // A build runs code on a node, so this is not part of `edit`.
+    ("skein:builder", &[], &[("create", "skein.dev", "builds")]),
     (
         "skein:cluster-viewer",
         &[],

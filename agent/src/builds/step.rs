@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{PermissionsExt, chown};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use api::Object;
 use api::containers::sandbox::Sandbox;
@@ -23,16 +23,16 @@ use super::{Builder, Host};
 use crate::clock;
 use crate::images::build_cache;
 use crate::network::{self, networks};
-use crate::pods::spec;
+use crate::pods::{limits, spec};
 
 const STEP_NAME: &str = "build";
 
 /// Runs a step to completion and removes everything but its layer. May block its thread.
 pub(super) async fn run(host: &Host, run: Run) -> io::Result<Option<Layer>> {
-    let Builder { images, runtime, fabric, addresses } = &*host.builder;
+    let Builder { runtime, fabric, addresses, .. } = &*host.builder;
     let uid =
         PodUid::new(format!("{}{}", network::BUILD_STEP_PREFIX, clock::uuid())).map_err(io::Error::other)?;
-    let _locks = lock_caches(&images.cluster.config.data, &run)?;
+    let _locks = lock_caches(host, &run)?;
     let layer = run_in_pod(host, &uid, run).await;
 
     fabric.detach(uid.as_str()).await;
@@ -90,7 +90,7 @@ async fn run_in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<La
 }
 
 async fn create_sandbox(host: &Host, uid: &PodUid, network: Option<&str>) -> io::Result<()> {
-    let Builder { images, runtime, fabric, addresses } = &*host.builder;
+    let Builder { images, runtime, fabric, addresses, .. } = &*host.builder;
     let cluster = &images.cluster;
     let is_isolated = network == Some("none");
 
@@ -98,8 +98,9 @@ async fn create_sandbox(host: &Host, uid: &PodUid, network: Option<&str>) -> io:
         host.hosts.iter().partition(|(_, address)| address == "host-gateway");
     let aliases: Vec<_> =
         fixed_hosts.iter().map(|(name, address)| json!({"ip": address, "hostnames": [name]})).collect();
+    let namespace = host.user.as_ref().map_or("default", |user| user.namespace.as_str());
     let mut pod = Object(json!({
-        "metadata": {"name": STEP_NAME, "namespace": "default", "uid": uid.as_str(), "annotations": {NETWORK: network.filter(|_| !is_isolated)}},
+        "metadata": {"name": STEP_NAME, "namespace": namespace, "uid": uid.as_str(), "annotations": {NETWORK: network.filter(|_| !is_isolated)}},
         "spec": {"hostNetwork": network == Some("host"), "dnsPolicy": "ClusterFirst", "hostAliases": aliases, "containers": [{"name": STEP_NAME}]},
     }));
     Sandbox {
@@ -111,8 +112,11 @@ async fn create_sandbox(host: &Host, uid: &PodUid, network: Option<&str>) -> io:
     let block = networks::block_for(&cluster.store.view(), &pod, cluster.identity.member.block)
         .map_err(io::Error::other)?;
     let address = addresses.allocate(uid.as_str(), block).map_err(io::Error::other)?;
-    let spec = spec::sandbox(&pod, &address.to_string(), STEP_NAME, "", cluster.network())
+    let mut spec = spec::sandbox(&pod, &address.to_string(), STEP_NAME, "", cluster.network())
         .map_err(io::Error::other)?;
+    if host.user.is_some() {
+        spec.pids_limit = limits::pids_limit(&pod, cluster.config.pod_max_pids).map_err(io::Error::other)?;
+    }
 
     match runtime.create_pod(spec.clone()).await.map_err(io::Error::other)?.network_namespace {
         Some(netns) if !is_isolated => {
@@ -125,9 +129,7 @@ async fn create_sandbox(host: &Host, uid: &PodUid, network: Option<&str>) -> io:
 fn mount_source(host: &Host, uid: &PodUid, number: usize, source: Source) -> io::Result<MountSource> {
     let path = match source {
         Source::Path(path) => path,
-        Source::Cache { id, mode, owner, .. } => {
-            cache_directory(&host.builder.images.cluster.config.data, &id, mode, owner)?
-        }
+        Source::Cache { id, mode, owner, .. } => cache_directory(host, &id, mode, owner)?,
         Source::Secret { bytes, mode, owner } => {
             let path = host.builder.runtime.run_file(uid, number);
             files::replace(&path, &bytes, mode)?;
@@ -143,10 +145,13 @@ fn mount_source(host: &Host, uid: &PodUid, number: usize, source: Source) -> io:
     Ok(MountSource::HostPath { path, kind: HostPathKind::Any })
 }
 
-fn cache_directory(data: &Path, id: &str, mode: u32, owner: (u32, u32)) -> io::Result<PathBuf> {
-    let path = data
-        .join(build_cache::MOUNTS_DIRECTORY)
-        .join(Digest::of(format!("{id} {mode} {owner:?}").as_bytes()).hex());
+fn cache_directory(host: &Host, id: &str, mode: u32, owner: (u32, u32)) -> io::Result<PathBuf> {
+    let mut path = host.builder.images.cluster.config.data.join(build_cache::MOUNTS_DIRECTORY);
+    if let Some(scope) = host.cache_scope() {
+        path.push(format!("user-{}", Digest::of(scope.as_bytes()).hex()));
+    }
+    path.push(Digest::of(format!("{id} {mode} {owner:?}").as_bytes()).hex());
+
     if !path.is_dir() {
         files::create_private_dir(&path)?;
         chown(&path, Some(owner.0), Some(owner.1))?;
@@ -157,11 +162,11 @@ fn cache_directory(data: &Path, id: &str, mode: u32, owner: (u32, u32)) -> io::R
 }
 
 /// Locks the caches that the step needs exclusively, in the same order for all builds.
-fn lock_caches(data: &Path, run: &Run) -> io::Result<Vec<File>> {
+fn lock_caches(host: &Host, run: &Run) -> io::Result<Vec<File>> {
     let mut locks = BTreeMap::new();
     for mount in &run.mounts {
         if let Source::Cache { id, is_shared: false, mode, owner } = &mount.source {
-            let path = cache_directory(data, id, *mode, *owner)?.with_extension("lock");
+            let path = cache_directory(host, id, *mode, *owner)?.with_extension("lock");
             locks.insert(path.clone(), File::create(path)?);
         }
     }

@@ -11,10 +11,9 @@ use api::{Object, containers};
 use docker_compat::filters::Filters;
 use docker_compat::image;
 use raft_store::View;
-use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{Context, Pruned, stored_object};
+use super::{Context, Pruned, PrunedImages, stored_object};
 use crate::clock;
 use crate::disks::pinned;
 use crate::images;
@@ -27,15 +26,6 @@ use crate::store::{Attempts, TransactError, TransactionBuilder, list_shared};
 const CONFIG_TIMEOUT: Duration = Duration::from_secs(2);
 /// A record changes whenever a node gets a copy of its image, so a write can conflict several times.
 const MAX_ATTEMPTS: usize = 10;
-
-/// The result of pruning images.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct PrunedImages {
-    pub images: Pruned<RemovedImage>,
-    /// The size of the blobs that no remaining image has.
-    pub reclaimed_bytes: i64,
-}
 
 /// The record of an image, by name or ID.
 pub fn find_one(view: &View, name: &str) -> Result<Object, ApiError> {

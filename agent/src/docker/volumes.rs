@@ -20,10 +20,10 @@ use docker_compat::driver::{self, Driver};
 use docker_compat::filters::{Filters, has_label};
 use docker_compat::{labels, size};
 use raft_store::View;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Context, Pruned, Scope, is_gone_or_needed, stored_object};
+use super::{Context, PrunedVolumes, Scope, is_gone_or_needed, stored_object};
 use crate::clock;
 use crate::objects::unused_claims::ClaimUsers;
 use crate::objects::{Target, WriteOptions, replicated, state_conflict};
@@ -47,15 +47,6 @@ struct CreateRequest {
     driver: Option<String>,
     driver_opts: Option<serde_json::Map<String, Value>>,
     labels: Option<serde_json::Map<String, Value>>,
-}
-
-/// The result of pruning volumes.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct PrunedVolumes {
-    pub volumes: Pruned<String>,
-    /// The number of unused volumes that were kept because they have a name.
-    pub kept_named: usize,
 }
 
 /// The claim of the volume with this name.

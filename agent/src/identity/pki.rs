@@ -7,6 +7,7 @@ pub mod requests;
 use std::net::IpAddr;
 use std::time::Duration;
 
+pub use portable::certificates::{SERVER_NAME, is_cluster_authority};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose,
     IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
@@ -18,8 +19,6 @@ use sha2::{Digest, Sha256};
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use zeroize::Zeroize;
 
-/// The server name in every member's certificate, which members verify regardless of the address.
-pub const SERVER_NAME: &str = "skein";
 /// The host of the cluster's own registry.
 const REGISTRY_NAME: &str = "registry.skein";
 
@@ -246,12 +245,6 @@ pub fn key_hash(certificate: &CertificateDer<'_>) -> Result<[u8; 32], PkiError> 
 /// The SHA-256 of a whole certificate, in hex.
 pub fn fingerprint(certificate: &CertificateDer<'_>) -> String {
     hex(&Sha256::digest(certificate))
-}
-
-/// Whether a certificate has the name that [`Authority::create`] gives a CA.
-pub fn is_cluster_authority(certificate: &CertificateDer<'_>) -> bool {
-    let is_id = |id: &str| id.len() == 8 && from_hex(id).is_some();
-    subject(certificate).is_ok_and(|(name, _)| name.strip_prefix("skein ").is_some_and(is_id))
 }
 
 /// The start and end of a certificate's validity, in Unix seconds.

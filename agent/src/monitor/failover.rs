@@ -17,7 +17,7 @@ use crate::backups::settings::Settings;
 use crate::clock;
 use crate::identity::roster::{self, Member};
 use crate::images::Images;
-use crate::images::copies::report::LastCopies;
+use crate::images::copies::report::{self, LastCopies};
 use crate::images::copies::survey::Survey;
 use crate::members::eviction_pause;
 use crate::members::fitness::unable_to_write;
@@ -56,7 +56,7 @@ pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCh
         let mut forecaster = Forecaster::new(view.clone(), now, network, eviction_pause::is_on(&view));
         let predict = |member: Member| {
             let LastCopies { mut images, unconfirmed_images, volumes, .. } =
-                LastCopies::of(&survey, &member.name);
+                report::last_copies(&survey, &member.name);
             images.extend(unconfirmed_images);
 
             let quorum = quorum(view.members(), &up_nodes, member.node_id());

@@ -16,7 +16,7 @@ use super::page::{Labels, Page, labels};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::identity::{pki, roster};
-use crate::images::copies::report::ImageHealth;
+use crate::images::copies::report::{self, ImageHealth};
 use crate::metrics::METRICS;
 use crate::store::object_cache::ObjectCache;
 use crate::volumes;
@@ -208,7 +208,7 @@ fn add_objects(page: &mut Page, monitor: &Monitor, view: &View) {
     );
 
     let ImageHealth { lost, unavailable, under_replicated } =
-        ImageHealth::of(view, &monitor.cluster.suspects());
+        report::image_health(view, &monitor.cluster.suspects());
     let images = [
         ("lost", lost.len()),
         ("unavailable", unavailable.len()),

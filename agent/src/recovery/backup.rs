@@ -9,11 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::keys;
-use api::skein_v1::ScheduleChange;
+pub use api::skein_v1::recovery::Schedule;
 use api::typed::Namespace;
 use raft_store::View;
 use raft_store::rescue::Backup;
-use serde::{Deserialize, Serialize};
 use tracing::{debug, info, warn};
 
 use crate::clock;
@@ -30,54 +29,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 const SUFFIX: &str = ".skein-backup";
 
-/// How often backups are created, and how many are kept.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Schedule {
-    /// Seconds between backups. 0 disables them.
-    pub every_s: u64,
-    pub keep: usize,
-}
-
-impl Default for Schedule {
-    fn default() -> Schedule {
-        Schedule { every_s: 12 * 3600, keep: 5 }
-    }
-}
-
-impl Schedule {
-    /// Applies a change by an operator. `every` may be `off`, and omitted fields keep their value.
-    pub fn with_change(self, change: &ScheduleChange) -> Result<Schedule, String> {
-        let mut new = self;
-        if let Some(text) = change.every.as_deref() {
-            new.every_s = if text == "off" { 0 } else { parse_interval(text)? };
-        }
-        if let Some(keep) = change.keep {
-            new.keep = keep as usize;
-        }
-        if !(1..=1_000).contains(&new.keep) {
-            return Err(format!("cannot keep {} snapshots: use a number from 1 to 1000", new.keep));
-        }
-
-        Ok(new)
-    }
-
-    /// The stored schedule, or the default.
-    pub fn from_view(view: &View) -> Schedule {
-        store::get_json(view, SCHEDULE_KEY).unwrap_or_default()
-    }
-}
-
-/// Parses an interval, which is one word and a positive number of whole minutes.
-fn parse_interval(text: &str) -> Result<u64, String> {
-    let invalid = || format!("invalid interval \"{text}\": use a value such as 30m, 6h, 1d or off");
-    let interval = api::duration::parse(text).ok_or_else(invalid)?;
-
-    let is_whole_minutes = interval.as_secs() % 60 == 0 && interval.subsec_nanos() == 0;
-    if text.contains(' ') || !interval.is_positive() || !is_whole_minutes {
-        return Err(invalid());
-    }
-
-    Ok(interval.as_secs().unsigned_abs())
+/// The stored schedule, or the default.
+pub fn stored_schedule(view: &View) -> Schedule {
+    store::get_json(view, SCHEDULE_KEY).unwrap_or_default()
 }
 
 /// Creates a backup of `view` on a blocking thread, because a large state takes a while. The store keeps running.
@@ -93,7 +47,7 @@ pub async fn run(cluster: Arc<Cluster>) {
 
     loop {
         let view = cluster.store.view();
-        let schedule = Schedule::from_view(&view);
+        let schedule = stored_schedule(&view);
         let now = clock::agreed().as_second();
         let initialized = is_initialized(&view);
         let is_responsible = initialized && view.members().is_voter(cluster.me());

@@ -6,20 +6,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+pub use api::skein_v1::recovery::Claimant;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use super::epoch_number;
 use crate::identity;
-
-/// The node that was told to start the new epoch.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claimant {
-    pub name: String,
-    /// The epoch that it starts, which is unique to it (`super::next_epoch`).
-    pub epoch: u64,
-}
 
 /// The named node already holds the claim.
 #[derive(Debug, thiserror::Error)]

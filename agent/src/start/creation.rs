@@ -23,7 +23,7 @@ use crate::identity::pki::{self, Authority};
 use crate::identity::roster::{Member, id_of_key};
 use crate::identity::{self, Identity, roster};
 use crate::images::copies::repair;
-use crate::images::copies::report::ImageHealth;
+use crate::images::copies::report;
 use crate::keyring::seal::SealKey;
 use crate::keyring::{self, Ring, Secrets, holders, signing};
 use crate::members;
@@ -262,7 +262,7 @@ pub(super) async fn restore_cluster(
     let _ =
         tokio::time::timeout(timing::REQUEST_DEADLINE.get(), repair::correct_holders(&server.images)).await;
 
-    response.images = Some(ImageHealth::of(&cluster.store.view(), &cluster.suspects()));
+    response.images = Some(report::image_health(&cluster.store.view(), &cluster.suspects()));
     response.secrets_kept = Some(!matches!(keys, KeySource::Recovery(None)));
     response.warnings = warnings;
     response.from = restored_state.cluster;

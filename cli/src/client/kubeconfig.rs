@@ -5,11 +5,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use agent::identity::pki;
 use api::skein_v1::{KUBECONFIG_EXTENSION, KubeconfigNodes};
 use base64::Engine;
 use hyper::Uri;
 use hyper::header::HeaderValue;
+use portable::certificates::{SERVER_NAME, is_cluster_authority};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -158,7 +158,7 @@ pub fn load(paths: &[PathBuf], context: Option<&str>) -> Result<Context, String>
     let authorization = authorization(user).map_err(context_error)?;
     let plugin = credential_plugin(cluster, user).map_err(context_error)?;
     // Every node's certificate has this name, whatever address or tunnel leads to it.
-    let server_name = cluster.text("tls-server-name").unwrap_or(pki::SERVER_NAME).to_string();
+    let server_name = cluster.text("tls-server-name").unwrap_or(SERVER_NAME).to_string();
     Ok(Context {
         name: name.into(),
         paths: paths.into(),
@@ -178,7 +178,7 @@ fn roots(cluster: Entry<'_>) -> Result<RootCertStore, String> {
     let pem = cluster.data_or_file("certificate-authority")?;
     let mut roots = RootCertStore::empty();
     let certificates = CertificateDer::pem_slice_iter(pem.as_deref().unwrap_or_default()).flatten();
-    roots.add_parsable_certificates(certificates.filter(pki::is_cluster_authority));
+    roots.add_parsable_certificates(certificates.filter(is_cluster_authority));
 
     if roots.is_empty() {
         return Err(format!(
@@ -289,7 +289,7 @@ mod tests {
         let context = |namespace| json!([{"name": "x", "context": {"cluster": "c", "user": "u", "namespace": namespace}}]);
         let first = json!({"contexts": context("first"), "users": [{"name": "u", "user": user}]});
         let second = json!({"current-context": "x", "contexts": context("second"), "clusters": [cluster]});
-        let ca = pki::Authority::create(authority).unwrap().certificate.clone();
+        let ca = agent::identity::pki::Authority::create(authority).unwrap().certificate.clone();
         let files = [("a", first.to_string()), ("b", second.to_string()), ("ca.crt", ca)];
         for (name, text) in files.iter() {
             std::fs::write(directory.path().join(name), text).unwrap();

@@ -16,9 +16,9 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{AUTHORIZATION, HeaderValue, UPGRADE};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use nix::sys::socket::{setsockopt, sockopt};
 use parking_lot::Mutex;
 use rustls::CertificateError;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
@@ -261,10 +261,11 @@ impl Remote {
 
         // If an option is rejected, its default stays.
         let _ = stream.set_nodelay(true);
-        let _ = setsockopt(&stream, sockopt::KeepAlive, &true);
-        let _ = setsockopt(&stream, sockopt::TcpKeepIdle, &KEEP_ALIVE);
-        let _ = setsockopt(&stream, sockopt::TcpKeepInterval, &1);
-        let _ = setsockopt(&stream, sockopt::TcpKeepCount, &KEEP_ALIVE);
+        let keep_alive = TcpKeepalive::new()
+            .with_time(Duration::from_secs(KEEP_ALIVE.into()))
+            .with_interval(Duration::from_secs(1))
+            .with_retries(KEEP_ALIVE);
+        let _ = SockRef::from(&stream).set_tcp_keepalive(&keep_alive);
 
         let stream = TlsConnector::from(tls.clone())
             .connect(server_name.clone(), stream)

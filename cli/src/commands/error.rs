@@ -30,8 +30,6 @@ pub enum CommandError {
     Client(#[from] ClientError),
     #[error("{}: {cause}", path.display())]
     File { path: PathBuf, cause: std::io::Error },
-    #[error(transparent)]
-    Agent(#[from] ::agent::RunError),
     #[error("{0}")]
     Io(#[from] std::io::Error),
 }

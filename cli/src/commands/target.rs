@@ -7,16 +7,14 @@ use clap::{ArgMatches, Args};
 
 use super::CommandError;
 use crate::client::{Client, kubeconfig};
+use crate::platform;
 
 /// The commands that act on the machine they run on, or that the API accepts only from root on a node.
-const NODE_ONLY_COMMANDS: [&str; 16] = [
+const NODE_ONLY_COMMANDS: [&str; 13] = [
     "agent",
     "init",
     "join",
     "upgrade",
-    "build",
-    "builder build",
-    "image build",
     "backup restore",
     "snapshot restore",
     "cluster restore",
@@ -27,6 +25,8 @@ const NODE_ONLY_COMMANDS: [&str; 16] = [
     "node locate",
     "registry trust",
 ];
+const NO_KUBECONFIG: &str = "no kubeconfig found: save the output of 'skein kubeconfig' on a node as ~/.kube/config, or specify one with --kubeconfig or KUBECONFIG";
+const SOCKET_CONFLICT: &str = "--socket cannot be used with --kubeconfig or --context: omit one";
 /// If one of these exists, this machine is a node or is about to become one, even while its agent is stopped.
 const NODE_FILES: [&str; 4] = [
     "/run/skein",
@@ -76,10 +76,31 @@ impl Target {
             None => kubeconfig::default_paths().into_iter().filter(|path| path.exists()).collect(),
         };
 
-        Ok(match self.choose(is_root, is_root_on_node, !paths.is_empty()).map_err(CommandError::Failed)? {
+        let choice = if platform::CAN_BE_NODE {
+            self.choose(is_root, is_root_on_node, !paths.is_empty())
+        } else {
+            self.choose_as_client()
+        };
+
+        Ok(match choice.map_err(CommandError::Failed)? {
             Choice::Socket => Client::local(self.socket.clone()),
+            Choice::Kubeconfig if paths.is_empty() => Client::remote(Err(NO_KUBECONFIG.into())),
             Choice::Kubeconfig => Client::remote(kubeconfig::load(&paths, self.context.as_deref())),
         })
+    }
+
+    /// A build that cannot be a node uses a socket only on request.
+    fn choose_as_client(&self) -> Result<Choice, String> {
+        if NODE_ONLY_COMMANDS.contains(&self.command.as_str()) || self.command == "compose" {
+            return Err(platform::needs_node(&format!("'skein {}'", self.command)));
+        }
+
+        let is_requested = self.kubeconfig.is_some() || self.context.is_some();
+        match self.socket_source {
+            Some(ValueSource::CommandLine) if is_requested => Err(SOCKET_CONFLICT.into()),
+            Some(ValueSource::CommandLine | ValueSource::EnvVariable) if !is_requested => Ok(Choice::Socket),
+            _ => Ok(Choice::Kubeconfig),
+        }
     }
 
     fn choose(&self, is_root: bool, is_root_on_node: bool, has_kubeconfig: bool) -> Result<Choice, String> {
@@ -95,16 +116,11 @@ impl Target {
         if !is_requested && !is_default {
             Ok(Choice::Socket)
         } else if self.socket_source == Some(ValueSource::CommandLine) {
-            Err("--socket cannot be used with --kubeconfig or --context: omit one".into())
+            Err(SOCKET_CONFLICT.into())
         } else if is_node_only {
             Err(format!(
-                "'skein {}' does not work through a kubeconfig: run it as root on the node itself{}",
-                self.command,
-                if self.command.ends_with("build") {
-                    ", or build with Docker or Podman and push the image"
-                } else {
-                    ""
-                }
+                "'skein {}' does not work through a kubeconfig: run it as root on the node itself",
+                self.command
             ))
         } else if !has_kubeconfig {
             Err("--context needs a kubeconfig: specify one with --kubeconfig or KUBECONFIG".into())
@@ -134,13 +150,29 @@ mod tests {
             ("volume ls --kubeconfig k", root_on_node, true, "Kubeconfig"),
             ("init", root, true, "Socket"),
             ("doctor", root, true, "Socket"),
-            ("buildx build .", user, true, "'skein builder build' does not work"),
+            ("buildx build .", user, true, "Kubeconfig"),
+            ("build .", root_on_node, true, "Socket"),
             ("node reset --yes --kubeconfig k", root_on_node, true, "'skein node reset' does not work"),
             ("ps --socket s --context c", user, true, "--socket cannot be used"),
             ("ps --context c", user, false, "needs a kubeconfig"),
         ] {
             let target = parser::parse(line.split(' ').map(Into::into).collect()).unwrap().target;
             let choice = format!("{:?}", target.choose(is_root, is_root_on_node, has_kubeconfig));
+            assert!(choice.contains(expected), "{line}: {choice}");
+        }
+    }
+
+    #[test]
+    fn a_client_only_build_names_the_commands_that_need_a_node() {
+        for (line, expected) in [
+            ("doctor", "Kubeconfig"),
+            ("ps --socket s", "Socket"),
+            ("ps --socket s --context c", "--socket cannot be used"),
+            ("init", "'skein init' needs a Linux node"),
+            ("compose up", "'skein compose' needs a Linux node"),
+        ] {
+            let target = parser::parse(line.split(' ').map(Into::into).collect()).unwrap().target;
+            let choice = format!("{:?}", target.choose_as_client());
             assert!(choice.contains(expected), "{line}: {choice}");
         }
     }

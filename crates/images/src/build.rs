@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 pub use crate::dockerfile::LineError;
-pub use contexts::unpack_context;
+pub use contexts::{unpack_context, unpack_upload};
 pub use draft::Draft;
 pub use run::{Mount, Run, Source};
 pub use sources::DigestCache;

@@ -2,10 +2,11 @@
 //! Variables are expanded later, during the build. docs/decisions/0013 explains why no existing crate is
 //! used.
 
-pub(crate) mod ignore;
 #[cfg(test)]
 mod tests;
 pub(crate) mod words;
+
+pub(crate) use portable::ignore;
 
 /// Each instruction, and the flags that it takes.
 const KEYWORDS: [(&str, &[&str]); 18] = [

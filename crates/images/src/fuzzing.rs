@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::build::{Draft, StagePlan};
 use crate::distribution::Document;
-use crate::layer::{decompress, unpack_at_most};
+use crate::layer::{MAX_ENTRIES, decompress, unpack_at_most};
 use crate::manifest::{Index, Manifest, OCI_MANIFEST};
 use crate::store::archive::ArchiveError;
 use crate::{Digest, ImageConfig, ImageStore};
@@ -204,8 +204,8 @@ pub(crate) fn check_layer(bytes: &[u8]) -> Result<bool, String> {
     let to_message = |error: std::io::Error| error.to_string();
     std::fs::create_dir_all(&root).map_err(to_message)?;
 
-    let is_accepted =
-        decompress(bytes).is_ok_and(|tar| unpack_at_most(tar, &root, &[], MAX_UNPACKED_BYTES).is_ok());
+    let is_accepted = decompress(bytes)
+        .is_ok_and(|tar| unpack_at_most(tar, &root, &[], MAX_UNPACKED_BYTES, MAX_ENTRIES).is_ok());
     let top_level_entries = std::fs::read_dir(&directory).map_err(to_message)?.count();
     std::fs::remove_dir_all(&directory).map_err(to_message)?;
 

@@ -35,7 +35,7 @@ use pax::{HeaderRecorder, Records};
 use tree::Tree;
 
 /// Limits against resource exhaustion by malicious archives, far above what real layers need.
-const MAX_ENTRIES: u64 = 2_000_000;
+pub(crate) const MAX_ENTRIES: u64 = 2_000_000;
 const MAX_LAYER_BYTES: u64 = 64 << 30;
 const MAX_PATH_BYTES: usize = 4096;
 const MAX_DEPTH: usize = 256;
@@ -95,7 +95,7 @@ impl<R: Read> Read for LimitedReader<'_, R> {
 
 /// `lower_layers` lists the lower layers' directories, lowest first. Returns whether the result depends on them.
 pub(crate) fn unpack(tar: impl Read, root: &Path, lower_layers: &[PathBuf]) -> Result<bool, LayerError> {
-    unpack_at_most(tar, root, lower_layers, MAX_LAYER_BYTES)
+    unpack_at_most(tar, root, lower_layers, MAX_LAYER_BYTES, MAX_ENTRIES)
 }
 
 pub(crate) fn unpack_at_most(
@@ -103,6 +103,7 @@ pub(crate) fn unpack_at_most(
     root: &Path,
     lower_layers: &[PathBuf],
     max_bytes: u64,
+    max_entries: u64,
 ) -> Result<bool, LayerError> {
     let tree = Tree::new(root, lower_layers);
     let tree = tree.map_err(|source| LayerError::Write { path: PathBuf::from("/"), source })?;
@@ -111,7 +112,7 @@ pub(crate) fn unpack_at_most(
     let mut count = 0;
     for_each_entry(tar, &mut |path, records, header, target, mut data| {
         count += 1;
-        if count > MAX_ENTRIES {
+        if count > max_entries {
             return Err(LayerError::TooLarge);
         }
         unpacker.unpack_entry(path, records, header, target, &mut data)

@@ -37,5 +37,5 @@ pub use node::{
     VolumeError, mount_points_below, mounts_of_device, remove_log_links,
 };
 pub use overlay::check_overlay;
-pub use sys::{terminal_size, trim_heap, use_builtin_name_services};
+pub use sys::{trim_heap, use_builtin_name_services};
 pub use user_namespace::{InUserNamespace, check_user_namespace};

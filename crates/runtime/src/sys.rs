@@ -125,15 +125,6 @@ pub fn register_async_fd(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     Ok(unsafe { AsyncFd::register(fd) }?)
 }
 
-/// The size of a terminal, in characters: width and height.
-pub fn terminal_size(terminal: impl AsFd) -> io::Result<(u16, u16)> {
-    // SAFETY: winsize is plain data for which all zeroes is a valid value.
-    let mut size: libc::winsize = unsafe { std::mem::zeroed() };
-    // SAFETY: TIOCGWINSZ writes one winsize, which outlives the call, and keeps no pointer to it.
-    let result = unsafe { libc::ioctl(terminal.as_fd().as_raw_fd(), libc::TIOCGWINSZ, &raw mut size) };
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok((size.ws_col, size.ws_row)) }
-}
-
 pub fn set_terminal_size(terminal: impl AsFd, (width, height): (u16, u16)) -> io::Result<()> {
     let size = libc::winsize { ws_row: height, ws_col: width, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: TIOCSWINSZ reads one winsize, which outlives the call, and keeps no pointer to it.

@@ -3,6 +3,7 @@
 pub mod exhaustion;
 pub mod keyring;
 pub mod rbac;
+pub mod remote_builds;
 pub mod rotation;
 pub mod secrets;
 pub mod service_accounts;

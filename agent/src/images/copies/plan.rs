@@ -59,17 +59,7 @@ impl From<Stored> for Record {
     }
 }
 
-/// How well an image is replicated.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum State {
-    Replicated,
-    /// It has one reachable copy in a cluster of several nodes.
-    UnderReplicated,
-    /// All its holders are down.
-    Unavailable,
-    /// No member holds it.
-    Lost,
-}
+pub use api::skein_v1::copies::State;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Node {

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use tracing::warn;
 
 use super::plan::{Blob, Nodes, Plan, Record, State, plan};
-use super::report::{CopyFailure, DrainProgress, LastCopies, describe_problem};
+use super::report::{self, CopyFailure, DrainProgress, describe_problem};
 use super::survey::{RESET_PREFIX, Survey, current_nodes, nodes};
 use super::{CONCURRENT_BLOBS, IDLE_TIMEOUT};
 use crate::clock;
@@ -329,7 +329,7 @@ pub async fn drain(images: &Images, view: View, node: &str) -> DrainProgress {
     let survey = Survey::of(images, view).await;
     if survey.nodes.are_all_cordoned() {
         return DrainProgress {
-            all_cordoned: Some(LastCopies::of(&survey, node).images),
+            all_cordoned: Some(report::last_copies(&survey, node).images),
             ..DrainProgress::default()
         };
     }

@@ -7,7 +7,8 @@ use hyper::body::Incoming;
 use hyper::header::{CONNECTION, HeaderValue, UPGRADE};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+pub use portable::frames::{read_frame, write_frame};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 
 use super::ending::{self, OutputEnd};
@@ -15,14 +16,11 @@ use super::ports::{self, Connection};
 use super::sessions::{self, Session};
 use super::{files, locate_container, locate_pod, logs};
 use crate::clock::spawn;
-use crate::mesh::wire::{self, ExecFrame, FileAction, SessionMode};
+use crate::mesh::wire::{ExecFrame, FileAction, SessionMode};
 use crate::server::http::{self, HttpResponse, Reply};
 use crate::server::local_pods;
 use crate::server::path::Query;
 use crate::server::pod_streams::PodAccess;
-
-/// Longest frame of a client.
-const MAX_FRAME_BYTES: usize = 1 << 20;
 
 /// `POST /skein/v1/exec/NS/POD` with `Upgrade: skein-exec`.
 pub(crate) async fn exec(
@@ -182,24 +180,4 @@ async fn send_output(
         }
     }
     OutputEnd::SessionOver
-}
-
-/// Reads one frame of a client's connection; `None` at its end.
-pub async fn read_frame<R: AsyncRead + Unpin>(reader: &mut R) -> Option<ExecFrame> {
-    let length = reader.read_u32().await.ok()? as usize;
-    if length > MAX_FRAME_BYTES {
-        return None;
-    }
-
-    let mut bytes = vec![0; length];
-    reader.read_exact(&mut bytes).await.ok()?;
-    wire::decode(&bytes).ok()
-}
-
-/// Writes one frame.
-pub async fn write_frame<W: AsyncWrite + Unpin>(writer: &mut W, frame: &ExecFrame) -> std::io::Result<()> {
-    let bytes = wire::encode(frame);
-    writer.write_u32(u32::try_from(bytes.len()).unwrap_or(0)).await?;
-    writer.write_all(&bytes).await?;
-    writer.flush().await
 }

@@ -28,7 +28,7 @@ use crate::server::path::Query;
 use crate::server::pod_streams::{ContainerLocation, locate_container, node_of};
 
 /// Progress lines buffered for the client.
-const BUFFERED_LINES: usize = 64;
+pub(super) const BUFFERED_LINES: usize = 64;
 
 pub fn check_tag(tag: &str) -> Result<(), ApiError> {
     match parse_name(tag).map_err(|error| ApiError::BadRequest(error.to_string()))?.digest() {
@@ -39,7 +39,7 @@ pub fn check_tag(tag: &str) -> Result<(), ApiError> {
     }
 }
 
-fn outcome<T>(result: Result<T, LineError>) -> BuildOutcome<T> {
+pub(super) fn outcome<T>(result: Result<T, LineError>) -> BuildOutcome<T> {
     match result {
         Ok(value) => BuildOutcome::Done(value),
         Err(LineError { line, message: why }) => BuildOutcome::Failed { error: why, line },
@@ -72,7 +72,7 @@ pub async fn start(builder: &Arc<Builder>, request: BuildRequest, context: impl 
     let (lines, body) = http::chunks(BUFFERED_LINES);
     let builder = builder.clone();
     clock::spawn(async move {
-        let build_result = builds::run(builder.clone(), request, lines.clone()).await;
+        let build_result = builds::run(builder.clone(), request, None, lines.clone()).await;
         let final_line = json!(outcome(build_result.map(|id| ImageId { id: id.to_string() })));
         let _ = lines.send(format!("{final_line}\n").into()).await;
         let _ = clock::blocking(move || drop(context)).await;

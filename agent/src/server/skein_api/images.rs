@@ -97,9 +97,9 @@ pub async fn load_archive(
 }
 
 /// A blocking reader of a request body.
-struct ChunkReader {
-    chunks: mpsc::Receiver<std::io::Result<Bytes>>,
-    chunk: Bytes,
+pub(super) struct ChunkReader {
+    pub chunks: mpsc::Receiver<std::io::Result<Bytes>>,
+    pub chunk: Bytes,
 }
 
 impl std::io::Read for ChunkReader {

@@ -21,7 +21,7 @@ use crate::members::timeout_factor;
 use crate::members::{leader_requests, voters};
 use crate::mesh::wire::{Request as PeerRequest, Response};
 use crate::objects::{Freshness, Objects, write_error};
-use crate::recovery::backup::{self, Schedule};
+use crate::recovery::backup;
 use crate::recovery::{Recovery, survey};
 use crate::store::{Store, TransactionBuilder};
 use crate::timing;
@@ -106,14 +106,14 @@ pub async fn download_snapshot(cluster: &Cluster) -> Reply {
 /// How often backups are made and how many are kept.
 pub async fn schedule(objects: &Objects) -> Reply {
     let view = objects.view(Freshness::Linearizable).await?;
-    http::reply(200, &Schedule::from_view(&view))
+    http::reply(200, &backup::stored_schedule(&view))
 }
 
 /// Changes the backup schedule.
 pub async fn set_schedule(objects: &Objects, request: Request<Incoming>) -> Reply {
     let change = read_lenient(request).await?;
     let view = objects.view(Freshness::Linearizable).await?;
-    let schedule = Schedule::from_view(&view).with_change(&change).map_err(ApiError::BadRequest)?;
+    let schedule = backup::stored_schedule(&view).with_change(&change).map_err(ApiError::BadRequest)?;
     let plan = TransactionBuilder::new()
         .put(backup::SCHEDULE_KEY, serde_json::to_vec(&schedule).unwrap_or_default());
     objects.store.transact(plan.build(), None).await.map_err(write_error)?;

@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 use crate::identity::roster;
 use crate::images::Images;
 use crate::images::copies::repair;
-use crate::images::copies::report::{LastCopies, ReplicatedCopies};
+use crate::images::copies::report::{self, ReplicatedCopies};
 use crate::images::copies::survey;
 use crate::images::copies::survey::Survey;
 use crate::members::eviction_pause;
@@ -27,7 +27,7 @@ pub async fn last_copies(images: &Images, name: &str) -> Reply {
     let view = view.unwrap_or_else(|| cluster.store.view());
     check_member(&view, name)?;
 
-    let last_copies = LastCopies::of(&Survey::of(images, view).await, name);
+    let last_copies = report::last_copies(&Survey::of(images, view).await, name);
     http::reply(200, &NodeData { is_current, last_copies })
 }
 

@@ -15,7 +15,7 @@ use raft_store::{NodeId, View};
 use crate::cluster::Cluster;
 use crate::identity::pki;
 use crate::identity::roster::{Member, read_members};
-use crate::images::copies::report::ImageHealth;
+use crate::images::copies::report;
 use crate::keyring::{Ring, keeper, rotation};
 use crate::members::lifecycle::Lifecycle;
 use crate::members::{eviction_pause, removal, versions, voters};
@@ -136,7 +136,7 @@ pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         network: *cluster.network(),
         timeout_factor: crate::members::timeout_factor::read_factor(&view),
         advice,
-        images: ImageHealth::of(&view, &suspects),
+        images: report::image_health(&view, &suspects),
         keyring: keyring_status(&view, replica.leader, name_of),
         eviction_paused: eviction_pause::is_on(&view),
         epoch: recovery::epoch_number(cluster.identity.epoch),

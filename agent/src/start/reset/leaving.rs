@@ -20,7 +20,7 @@ use crate::clock;
 use crate::identity::credential::Credential;
 use crate::identity::roster::Roster;
 use crate::identity::{Identity, stores};
-use crate::images::copies::report::LastCopies;
+use crate::images::copies::report;
 use crate::images::copies::survey;
 use crate::images::copies::survey::{Stores, Survey};
 use crate::members::duplicate_members;
@@ -105,7 +105,7 @@ async fn last_copy_warnings(
 
     let survey =
         Survey::take(&Stores { me: identity.member.node_id(), local: &image_store, mesh }, view, nodes).await;
-    let mut warnings = LastCopies::of(&survey, name).warnings(name);
+    let mut warnings = report::last_copies(&survey, name).warnings(name);
     warnings.extend(kept_copies_warning(&survey.view, data, name));
 
     let is_cut_off = survey.inventory.0.keys().all(|responder| responder == name);

@@ -9,7 +9,6 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use ::agent::drills::local;
 use api::skein_v1::{
     DRILL_DELAY, Drill, DrillKind, DrillRequest, DrillResponse, DrillSettings, DrillStatus, Endpoint,
     MAX_DRILL_SECONDS, StoppedDrills,
@@ -19,7 +18,7 @@ use serde_json::json;
 
 use crate::client::{Client, ClientError};
 use crate::commands::{CommandError, durations};
-use crate::output;
+use crate::{output, platform};
 
 /// How long the local agent has to respond before its node's drill is handled without it.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -175,11 +174,11 @@ pub async fn list(client: &Client) -> Result<DrillStatus, CommandError> {
 /// This machine's run directory and drill, if the client's agent does not respond.
 async fn drill_without_agent(client: &Client) -> Option<(&Path, Drill)> {
     let run_directory = client.socket()?.parent()?;
-    local::running(run_directory)?;
+    platform::running_drill(run_directory)?;
 
     match tokio::time::timeout(AGENT_TIMEOUT, client.poll("/version")).await {
         Ok(Ok(_)) => None,
-        _ => Some((run_directory, local::running(run_directory)?.current())),
+        _ => Some((run_directory, platform::running_drill(run_directory)?)),
     }
 }
 
@@ -203,7 +202,7 @@ pub async fn stop(client: &Client, node: Option<&str>) -> Result<Vec<Drill>, Com
     };
 
     let is_waiting = drill.kind != DrillKind::Isolate && client.socket().is_some_and(is_locked);
-    local::end(run_directory)
+    platform::end_drill(run_directory)
         .map_err(|error| CommandError::Failed(format!("cannot end this node's drill: {error}")))?;
 
     let has_agent = is_waiting && client.wait_for_agent().await.is_ok();

@@ -9,13 +9,13 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use agent::doctor::{self, Finding};
 use api::skein_v1::Endpoint;
+use api::skein_v1::doctor::Finding;
 use clap::Args;
 
 use crate::client::{Client, ClientError};
 use crate::commands::CommandError;
-use crate::output;
+use crate::{output, platform};
 
 #[derive(Debug, Args)]
 pub struct Doctor {
@@ -29,8 +29,11 @@ pub struct Doctor {
 impl Doctor {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
         if client.is_remote() && self.address.is_some() {
-            let message = "an address is checked from this machine: omit --kubeconfig and --context";
-            return Err(CommandError::Failed(message.into()));
+            return Err(CommandError::Failed(if platform::CAN_BE_NODE {
+                "an address is checked from this machine: omit --kubeconfig and --context".into()
+            } else {
+                platform::needs_node("checking an address")
+            }));
         }
 
         if !client.is_remote() && !nix::unistd::geteuid().is_root() {
@@ -58,31 +61,23 @@ impl Doctor {
         client: &Client,
         member: Option<SocketAddr>,
     ) -> Result<Vec<(String, Vec<Finding>)>, CommandError> {
-        let config = agent::Config::default();
         let mut nodes = match check_members(client, false).await {
             Ok(nodes) => nodes,
             Err(error) if client.is_remote() => return Err(error.into()),
             Err(error) if error.code() == Some(404) => {
                 let old_agent_message = "the agent is older than this command, so only this node is checked: run 'skein upgrade FILE'";
-                let mut nodes = doctor::check_unjoined(&config, Err(old_agent_message.into())).await;
+                let mut nodes = platform::check_machine(old_agent_message.into()).await?;
                 // The running agent holds the ports.
                 nodes[0].1.retain(|finding| finding.topic != "ports");
                 nodes
             }
-            Err(error) => doctor::check_unjoined(&config, Err(error.to_string().replace("\n ", ";"))).await,
+            Err(error) => platform::check_machine(error.to_string().replace("\n ", ";")).await?,
         };
 
         nodes.sort_by(|a, b| a.0.cmp(&b.0));
 
         if let Some(mesh) = member {
-            let peer = doctor::Peer {
-                name: mesh.ip().to_string(),
-                mesh,
-                api_port: config.api_port,
-                overlay: None,
-                has_ingress: false,
-            };
-            nodes.push((format!("this machine to {}", mesh.ip()), peer.examine().await));
+            nodes.push((format!("this machine to {}", mesh.ip()), platform::check_peer(mesh).await?));
         }
 
         Ok(nodes)

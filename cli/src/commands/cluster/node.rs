@@ -2,8 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use agent::copies::LastCopies;
-use agent::start::reset::{self, ResetError};
+use api::skein_v1::copies::LastCopies;
 use api::skein_v1::{Endpoint, EvictionResumed, LocatedNode, NodeData, RemovedNode};
 use api::typed::{Job, OwnerReference, StatefulSet};
 use clap::Subcommand;
@@ -16,6 +15,7 @@ use super::{ClusterStatus, member_table, rotation};
 use crate::client::{Client, ClientError, escape};
 use crate::commands::CommandError;
 use crate::output;
+use crate::platform::{self, NodePaths, ResetPreview};
 
 /// The taint with which Kubernetes marks a node that is known to be powered off.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
@@ -121,17 +121,15 @@ impl Node {
             }
             Node::Locate { addresses } => locate(client, &addresses).await?,
             Node::Reset { data, run, cgroup_parent, yes } => {
-                let config = agent::Config { data, run, cgroup_parent, ..agent::Config::default() };
+                let paths = NodePaths { data, run, cgroup_parent };
                 if !yes {
-                    for warning in preview_reset(&config).await.iter() {
+                    for warning in preview_reset(paths).await.iter() {
                         output::warn(warning);
                     }
                     return Err(CommandError::Failed("nothing was removed. A reset removes all containers, images and emptyDir volumes from this node, its cluster membership, and all its copies of the cluster state. If it is the only voter, the cluster state is lost: run 'skein snapshot save FILE' first. To proceed, add --yes".into()));
                 }
 
-                reset::reset(&config, output::warn)
-                    .await
-                    .map_err(|error| CommandError::Failed(error.to_string()))?;
+                platform::reset(paths).await?;
                 println!("Node reset complete.");
             }
         }
@@ -153,11 +151,11 @@ pub(super) fn build_of(nodes: &Value, name: &str) -> [String; 2] {
 }
 
 /// Warnings about the data that a reset would affect: from the agent if it runs, otherwise from its files.
-async fn preview_reset(config: &agent::Config) -> Vec<String> {
-    let client = Client::local(config.socket());
-    match reset::preview(config).await {
-        Ok(warnings) => warnings,
-        Err(ResetError::AgentRunning) => {
+async fn preview_reset(paths: NodePaths) -> Vec<String> {
+    match platform::preview_reset(paths).await {
+        Ok(ResetPreview::Warnings(warnings)) => warnings,
+        Ok(ResetPreview::AgentRunning(socket)) => {
+            let client = Client::local(socket);
             match client.fetch::<ClusterStatus>(&Endpoint::ClusterStatus.path()).await {
                 Ok(status) => last_copies(&client, &status.node, Departure::Retired).await,
                 Err(error) => vec![unchecked_warning(&error)],

@@ -1,27 +1,34 @@
 //! `skein build`: builds an image from a Dockerfile, with Docker's flags.
 //!
 //! Resolves the context, build arguments and secrets, and pulls base images with the user's credentials. The agent runs
-//! the build.
+//! the build. On a node it reads the context in place, and through a kubeconfig it receives a copy.
 
 mod context;
 mod destination;
 mod progress;
+mod remote;
 
 use std::collections::BTreeMap;
-use std::io::Read;
+use std::fs::File;
+use std::io::{Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use api::reference::{OWN_REGISTRY, Reference};
 use api::skein_v1::{
-    BuildEvent, BuildOptions, BuildOutcome, BuildPlan, BuildRequest, Endpoint, ImageId, PrunedCache,
+    BuildEvent, BuildOptions, BuildOutcome, BuildPlan, BuildRequest, Endpoint, ExportedFiles,
+    IMAGE_CONTEXT_PREFIX, ImageId, PrunedCache, RemoteBuildRequest, check_build_platform,
 };
+use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::{Args, Subcommand};
 use hyper::Method;
+use portable::clock;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::images;
+use super::operations::call_endpoint;
 use crate::client::{self, Client, Lines};
 use crate::commands::CommandError;
 use crate::output;
@@ -33,6 +40,8 @@ use progress::{Progress, Style};
 const MAX_FILE_BYTES: u64 = 500 << 10;
 /// Interval between redraws on a terminal.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
+/// A remote node sends a line at least every 2 seconds.
+const REMOTE_SILENCE_TIMEOUT_MS: u64 = 30_000;
 
 #[derive(Debug, Args)]
 pub struct Build {
@@ -88,9 +97,12 @@ pub struct Build {
     /// Style of the progress output.
     #[arg(long, value_enum, default_value = "auto")]
     progress: Style,
-    /// Target platform; only this node's platform is supported.
-    #[arg(long, value_parser = own_platform)]
+    /// Target platform; only the building node's platform is supported.
+    #[arg(long)]
     platform: Option<String>,
+    /// Through a kubeconfig: the namespace whose permission and network the build uses.
+    #[arg(short = 'n', long, default_value = "default")]
+    namespace: String,
     /// Accepted for Docker compatibility: the image is always loaded, and the containers of steps are always removed.
     #[arg(long, aliases = ["force-rm", "load", "layers"], hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     rm: Vec<bool>,
@@ -115,15 +127,6 @@ pub enum Builder {
         #[arg(short, long)]
         all: bool,
     },
-}
-
-fn own_platform(platform: &str) -> Result<String, String> {
-    let native_platform = format!("linux/{}", api::ARCHITECTURE);
-    if platform.trim_end_matches("/v8") == native_platform {
-        Ok(native_platform)
-    } else {
-        Err(format!("this node builds only {native_platform}: run the build on a node of the other platform"))
-    }
 }
 
 fn host_entry(text: &str) -> Result<(String, String), String> {
@@ -172,22 +175,16 @@ impl Build {
         let _named_contexts = self.add_named_contexts(&mut request.options.contexts, keeps_git).await?;
 
         let files = kind.wants_files().then(tempfile::NamedTempFile::new).transpose()?;
-        request.options.export = files.as_ref().map(|file| file.path().to_string_lossy().into());
-
-        let path = Endpoint::PlanBuild.with_query(&format!("inode={}", context.directory.metadata()?.ino()));
-        let plan: BuildPlan = dockerfile.check(client.post(&path, &request).await?)?;
-        for name in plan.unused.into_iter().filter(|name| name != "BUILDKIT_CONTEXT_KEEP_GIT_DIR") {
-            output::warn(&format!("the Dockerfile has no ARG {}", json!(name)));
-        }
-
-        for (image, line) in plan.images {
-            let pull =
-                images::ensure_present(client, &image, if self.pull { "always" } else { "missing" }, false);
-            pull.await.map_err(|error| dockerfile.error_at(line, &error.to_string()))?;
-        }
-
         let style = if self.quiet { Style::Quiet } else { self.progress };
-        let ImageId { id } = dockerfile.check(follow_build(client, &request, style).await?)?;
+        let outcome = if client.is_remote() {
+            let export = files.as_ref().map(tempfile::NamedTempFile::reopen).transpose()?;
+            self.build_remotely(client, request, &dockerfile, export, style).await?
+        } else {
+            request.options.export = files.as_ref().map(|file| file.path().to_string_lossy().into());
+            self.build_on_this_node(client, &request, &dockerfile, style).await?
+        };
+
+        let ImageId { id } = dockerfile.check(outcome)?;
         if let Some(file) = files {
             kind.deliver(file.into_file())?;
         }
@@ -209,11 +206,77 @@ impl Build {
 
         if self.push || push {
             for tag in self.tag {
-                images::Push::new(tag, self.quiet).run(client).await?;
+                // The build has put it there, and the user may lack the permission to push.
+                let is_in_registry = Reference::parse(&tag).is_ok_and(|name| name.registry() == OWN_REGISTRY);
+                if !(client.is_remote() && is_in_registry) {
+                    images::Push::new(tag, self.quiet).run(client).await?;
+                }
             }
         }
 
         Ok(())
+    }
+
+    async fn build_on_this_node(
+        &self,
+        client: &Client,
+        request: &BuildRequest,
+        dockerfile: &Dockerfile,
+        style: Style,
+    ) -> Result<BuildOutcome<ImageId>, CommandError> {
+        if let Some(platform) = &self.platform {
+            check_build_platform(platform).map_err(CommandError::Failed)?;
+        }
+
+        let inode = Path::new(&request.options.context).metadata()?.ino();
+        let path = Endpoint::PlanBuild.with_query(&format!("inode={inode}"));
+        let plan: BuildPlan = dockerfile.check(client.post(&path, request).await?)?;
+        warn_about_unused_arguments(&plan);
+
+        for (image, line) in plan.images {
+            let pull =
+                images::ensure_present(client, &image, if self.pull { "always" } else { "missing" }, false);
+            pull.await.map_err(|error| dockerfile.error_at(line, &error.to_string()))?;
+        }
+
+        let make_request = || {
+            client::request_builder(Method::POST, &Endpoint::Build.path())
+                .body(client::full_body(json!(request).to_string()))
+        };
+        let lines = Lines::new(client.send_with_retries(make_request).await?.into_body());
+        follow_build(lines, Progress::new(style), None, u64::MAX).await
+    }
+
+    /// The node pulls the base images, with the credentials that it asks for.
+    async fn build_remotely(
+        &self,
+        client: &Client,
+        mut build: BuildRequest,
+        dockerfile: &Dockerfile,
+        export: Option<File>,
+        style: Style,
+    ) -> Result<BuildOutcome<ImageId>, CommandError> {
+        let contexts = remote::Contexts::take_from(&mut build.options);
+        let mut request = RemoteBuildRequest {
+            build,
+            pull: self.pull,
+            exports_files: export.is_some(),
+            platform: self.platform.clone(),
+            logins: String::new(),
+        };
+
+        let check =
+            call_endpoint(client, Endpoint::CheckRemoteBuild(&self.namespace), "", Some(json!(request)));
+        let plan: BuildPlan = dockerfile.check(check.await?)?;
+        warn_about_unused_arguments(&plan);
+
+        let images: Vec<_> = plan.images.iter().filter_map(|(name, _)| Reference::parse(name).ok()).collect();
+        request.logins = String::from_utf8_lossy(&images::logins_for(client, &images).await?).into();
+
+        let files = contexts.list(&request.build.options.ignore)?;
+        let mut progress = Progress::new(style);
+        let lines = remote::start(client, &self.namespace, &request, files, &mut progress).await?;
+        follow_build(lines, progress, export, REMOTE_SILENCE_TIMEOUT_MS).await
     }
 
     fn warn_about_ignored_flags(&self) {
@@ -248,7 +311,7 @@ impl Build {
                 .split_once('=')
                 .filter(|(_, source)| *source != "-" && !source.starts_with("oci-layout:"))
                 .ok_or_else(invalid_context)?;
-            if source.starts_with("docker-image://") {
+            if source.starts_with(IMAGE_CONTEXT_PREFIX) {
                 named_sources.insert(name.into(), source.into());
                 continue;
             }
@@ -349,39 +412,48 @@ impl Build {
     }
 }
 
-/// Runs the build and shows its progress.
+fn warn_about_unused_arguments(plan: &BuildPlan) {
+    for name in plan.unused.iter().filter(|name| *name != "BUILDKIT_CONTEXT_KEEP_GIT_DIR") {
+        output::warn(&format!("the Dockerfile has no ARG {}", json!(name)));
+    }
+}
+
+/// Shows a build's progress, and writes the files that it sends to `export`.
 async fn follow_build(
-    client: &Client,
-    request: &BuildRequest,
-    style: Style,
+    mut lines: Lines,
+    mut progress: Progress,
+    mut export: Option<File>,
+    silence_timeout_ms: u64,
 ) -> Result<BuildOutcome<ImageId>, CommandError> {
-    let make_request = || {
-        client::request_builder(Method::POST, &Endpoint::Build.path())
-            .body(client::full_body(json!(request).to_string()))
-    };
-    let mut lines = Lines::new(client.send_with_retries(make_request).await?.into_body());
-    let mut progress = Progress::new(style);
     let mut tick = tokio::time::interval(REDRAW_INTERVAL);
+    let mut last_line_ms = clock::millis();
 
     let outcome = loop {
         let line = tokio::select! {
             line = lines.next() => line,
             _ = tick.tick() => {
                 progress.redraw();
-                continue;
+                if clock::millis() - last_line_ms < silence_timeout_ms {
+                    continue;
+                }
+                None
             }
         };
 
         let Some(line) = line else {
-            let error = "the agent stopped during the build: run the build again; completed steps are cached";
+            let error = "the agent stopped during the build, or the connection to it was lost: run the build again; completed steps are cached";
             break BuildOutcome::Failed { error: error.into(), line: 0 };
         };
 
         if let Ok(event) = BuildEvent::deserialize(&line) {
             progress.show(event);
+        } else if let (Ok(files), Some(export)) = (ExportedFiles::deserialize(&line), &mut export) {
+            export.write_all(&BASE64_STANDARD.decode(files.archive).map_err(std::io::Error::other)?)?;
         } else if let Ok(outcome) = BuildOutcome::deserialize(&line) {
             break outcome;
         }
+
+        last_line_ms = clock::millis();
     };
 
     progress.end(matches!(outcome, BuildOutcome::Failed { .. }));
@@ -415,7 +487,7 @@ fn read_bytes(path: &Path) -> Result<Vec<u8>, CommandError> {
     let file: Box<dyn Read> = if path == Path::new("-") {
         Box::new(std::io::stdin())
     } else {
-        Box::new(std::fs::File::open(path).map_err(file_error)?)
+        Box::new(File::open(path).map_err(file_error)?)
     };
 
     match file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(file_error)? as u64 {

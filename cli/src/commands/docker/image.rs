@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use serde_json::Value;
 
-use super::images;
+use super::images::{self, own};
 use crate::client::Client;
 use crate::commands::kubernetes::resources;
 use crate::commands::{CommandError, Output};
@@ -59,9 +59,12 @@ impl Image {
             Image::Ls { output, images } if images.is_plain() => {
                 let path = resources::kind("images")?.path(None);
                 let text = match output.format {
-                    Some(Format::Json) => output::json(&client.get(&path).await?),
-                    Some(Format::Yaml) => output::yaml(&client.get(&path).await?),
-                    Some(Format::Name) => names(&client.get(&path).await?),
+                    Some(Format::Json) => output::json(&own::visible_images(client).await?),
+                    Some(Format::Yaml) => output::yaml(&own::visible_images(client).await?),
+                    Some(Format::Name) => names(&own::visible_images(client).await?),
+                    None if !own::is_allowed(client, "list", "images").await? => {
+                        return images.run(client).await;
+                    }
                     format => {
                         output::table(&client.get_table(&path).await?, format == Some(Format::Wide), false)
                     }

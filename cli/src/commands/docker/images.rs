@@ -4,6 +4,7 @@ mod inspect;
 mod list;
 mod load;
 mod logins;
+pub mod own;
 mod prune;
 mod save;
 mod transfer;
@@ -27,7 +28,7 @@ pub use load::Load;
 pub use logins::{Login, Logout};
 pub use prune::Prune;
 pub use save::Save;
-pub use transfer::{Pull, Push};
+pub use transfer::{Pull, Push, logins_for};
 
 #[derive(Debug, Args)]
 pub struct Tag {

@@ -57,7 +57,7 @@ pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool
         }
         (Some(why), None, None) => {
             return Err(format!(
-                "it has {why}, and this machine is not a node: deploy on a node, or add the constraint 'node.hostname == NAME'"
+                "it has {why}, and this machine is not a node: send read-only files of the project with --ship-files, deploy on a node, or add the constraint 'node.hostname == NAME'"
             ));
         }
     }

@@ -1,7 +1,7 @@
 //! A build's other inputs and outputs: contexts that come as archives, named contexts, and exported files.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufRead, BufWriter, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -9,9 +9,14 @@ use serde_json::json;
 
 use super::{Build, Draft, StepError, copy, sources};
 use crate::dockerfile::ignore::Ignore;
-use crate::layer;
+use crate::files;
 use crate::layer::pack::{self, Entry};
 use crate::layer::view::Node;
+use crate::layer::{self, LayerError};
+
+const MAX_IGNORE_BYTES: u64 = 500 << 10;
+/// What may follow the end of an archive.
+const MAX_PADDING_BYTES: u64 = 1 << 20;
 
 /// Unpacks a tar archive, compressed or not, into an empty directory. Returns `false` if the file is not an archive.
 pub fn unpack_context(file: File, directory: &Path) -> io::Result<bool> {
@@ -20,12 +25,32 @@ pub fn unpack_context(file: File, directory: &Path) -> io::Result<bool> {
     result.map(|_| true).map_err(|error| io::Error::other(error.to_string().replace("layer", "archive")))
 }
 
+/// Unpacks an archive that arrives as a stream. Exceeding a limit is [`io::ErrorKind::FileTooLarge`].
+pub fn unpack_upload(
+    upload: impl BufRead,
+    directory: &Path,
+    max_bytes: u64,
+    max_entries: u64,
+) -> io::Result<()> {
+    let mut archive = layer::decompress(upload)?;
+    match layer::unpack_at_most(&mut archive, directory, &[], max_bytes, max_entries) {
+        Ok(_) => {}
+        Err(LayerError::TooLarge) => return Err(io::ErrorKind::FileTooLarge.into()),
+        Err(error) => return Err(io::Error::other(error.to_string().replace("layer", "archive"))),
+    }
+
+    // A sender that has failed part of the way may have ended the archive, and says so only after it.
+    files::read_bounded(archive, MAX_PADDING_BYTES).map(drop)
+}
+
 /// A named context, without what its own `.dockerignore` excludes.
 pub(super) fn root(path: &str) -> Result<Node, StepError> {
     let unfiltered = Node::root(&[path.into()], Ignore::default())?;
     let (_, file) = unfiltered.resolve(Path::new(".dockerignore"))?;
     let rules = match file {
-        Some(file) if file.stat.is_file() => io::read_to_string(file.open()?)?,
+        Some(file) if file.stat.is_file() => {
+            String::from_utf8_lossy(&files::read_bounded(file.open()?, MAX_IGNORE_BYTES)?).into()
+        }
         _ => String::new(),
     };
 

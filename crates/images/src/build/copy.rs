@@ -322,16 +322,11 @@ impl LayerBuilder<'_> {
 /// Returns the decompressed stream if the file is a tar archive. Detection uses the contents, not the name.
 pub(super) fn open_archive(file: File) -> Option<impl Read> {
     let mut file = BufReader::new(file);
-    let mut plain: Box<dyn Read> = match file.fill_buf().ok()? {
+    let plain: Box<dyn Read> = match file.fill_buf().ok()? {
         [b'B', b'Z', b'h', ..] => Box::new(bzip2::bufread::MultiBzDecoder::new(file)),
         [0xfd, b'7', b'z', b'X', b'Z', ..] => Box::new(lzma_rust2::XzReader::new(file, true)),
         _ => layer::decompress(file).ok()?,
     };
 
-    let mut header = [0; 512];
-    // It is a tar archive if its first block is a valid header.
-    plain.read_exact(&mut header).ok()?;
-    tar::Archive::new(&header[..]).entries().ok()?.raw(true).next()?.ok()?;
-
-    Some(io::Cursor::new(header).chain(plain))
+    portable::archive::if_tar(plain)
 }

@@ -156,6 +156,8 @@ impl Build<'_> {
             "bind" => {
                 let path = options.get("source").unwrap_or("/");
                 let last_match = sources::find(&self.files_from(from)?, path, from)?.pop();
+                // A pattern also matches a dangling link, which the mount would resolve among the node's files.
+                let last_match = last_match.filter(|(_, node)| !node.stat.is_symlink());
                 let (_, node) = last_match.ok_or(format!("mount source {path} not found"))?;
                 let tree = sources::tree(node, &Ignore::default())?;
                 let keeps_owners = self.keeps_owners(from);

@@ -125,7 +125,7 @@ impl StagePlan {
             self.contexts.iter().find(|(context, _)| short_name(context) == short_name(name))
         {
             return source
-                .strip_prefix("docker-image://")
+                .strip_prefix(api::skein_v1::IMAGE_CONTEXT_PREFIX)
                 .map_or(Base::Directory(source.clone()), |image| Base::Image(image.into()));
         }
 

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
+pub use api::skein_v1::usage::{Process, Usage};
 use serde::{Deserialize, Serialize};
 
 use super::{Cgroups, directory_in};
@@ -13,24 +14,6 @@ use crate::ids::{ContainerName, PodUid};
 const NO_LIMIT: u64 = 1 << 60;
 /// Clock ticks per second in /proc on Linux.
 const TICKS_PER_SECOND: u64 = 100;
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Usage {
-    pub cpu_ns: u64,
-    pub memory_bytes: u64,
-    pub memory_limit_bytes: Option<u64>,
-    pub processes: Vec<Process>,
-}
-
-/// A container's process, with IDs as the host sees them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Process {
-    pub pid: i32,
-    pub parent: i32,
-    pub uid: u32,
-    pub cpu_seconds: u64,
-    pub command: String,
-}
 
 /// A container's cgroup counters. Unreadable values are zero, because the container may exit at any time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

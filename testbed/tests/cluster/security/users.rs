@@ -211,14 +211,25 @@ fn namespace_admin_uses_everyday_commands(ann: &Account<'_>) {
 
 fn unsupported_commands_name_the_remedy(ann: &Account<'_>) {
     let world = ann.world;
-    for line in ["get nodes", "images", "cluster status", "top nodes", "get pods -n default", "credential ls"]
-    {
+    for line in [
+        "get nodes",
+        "get images",
+        "build -t web - </dev/null",
+        "cluster status",
+        "top nodes",
+        "get pods -n default",
+        "credential ls",
+    ] {
         ann.fails(&format!("skein {line}"), "skein auth can-i --list");
     }
 
-    for line in ["build .", "upgrade file", "init", "node reset --yes", "kubeconfig"] {
+    for line in ["upgrade file", "init", "node reset --yes", "kubeconfig"] {
         ann.fails(&format!("skein {line}"), "root on ");
     }
+
+    // Without root, an archive's owners cannot be kept.
+    let context = "cd; echo 'FROM small:1' >Dockerfile; tar --owner=0 -cz Dockerfile";
+    Account::issue(world, 0, "").prints(&format!("{context} | skein build -q -t laptop -"), "sha256:");
 
     ann.fails("skein run -v /etc:/etc small:1", "not from this machine");
     ann.fails("skein run -P small:1", "specify the ports with -p");

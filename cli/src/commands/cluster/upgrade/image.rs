@@ -84,6 +84,11 @@ fn is_runnable(binary: &[u8]) -> io::Result<bool> {
 
     let copy = copy.into_temp_path();
     Ok(match Command::new(&copy).arg("version").output() {
+        Ok(output) if String::from_utf8_lossy(&output.stdout).contains(crate::platform::CLIENT_ONLY) => {
+            return Err(io::Error::other(
+                "this build of skein is only a client: use the one for Linux nodes",
+            ));
+        }
         Ok(output) => output.status.success() && output.stdout.starts_with(b"skein "),
         Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
     })

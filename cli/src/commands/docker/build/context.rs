@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
 use crate::commands::CommandError;
+use crate::platform;
 
 pub struct Context {
     pub directory: PathBuf,
@@ -108,7 +109,7 @@ impl Context {
         };
 
         if is_url {
-            ::images::registry::download(text, &mut file).await.map_err(context_error)?;
+            platform::download(text, &mut file).await.map_err(context_error)?;
         } else if text == "-" {
             if io::stdin().is_terminal() {
                 eprintln!("Reading the Dockerfile from standard input; end it with Ctrl-D");
@@ -118,7 +119,7 @@ impl Context {
 
         file.rewind()?;
 
-        match ::images::build::unpack_context(file, &context.directory).map_err(context_error)? {
+        match platform::unpack_context(file, &context.directory).map_err(context_error)? {
             true => {}
             false if path.exists() => context.dockerfile = Some(path),
             false => {

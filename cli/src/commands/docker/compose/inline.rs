@@ -11,7 +11,6 @@ use std::path::Path;
 use std::process::{ChildStdin, Command, Stdio};
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
-use nix::sys::memfd::{MFdFlags, memfd_create};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -157,7 +156,7 @@ fn is_pipe(path: &str) -> bool {
 
 /// The contents may be secret, so they do not touch a disk.
 fn copy_to_memory(mut source: impl io::Read) -> io::Result<File> {
-    let mut copy = File::from(memfd_create(c"compose", MFdFlags::MFD_CLOEXEC)?);
+    let mut copy = crate::platform::memory_file()?;
     io::copy(&mut source, &mut copy)?;
     Ok(copy)
 }

@@ -1,26 +1,20 @@
 //! Copies files through the agent of the container's node, with Docker's rules for source and destination.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, BufReader, BufWriter, ErrorKind, IsTerminal, Read};
-use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream as Pipe;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use agent::mesh::wire::{ExecFrame, FileStat};
-use agent::server::pod_streams::{read_frame, write_frame};
 use api::skein_v1::Endpoint;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use nix::fcntl::OFlag;
-use nix::sys::stat::Mode;
-use nix::unistd::{getegid, geteuid};
-use runtime::Confinement;
+use portable::frames::{ExecFrame, FileStat, read_frame, write_frame};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 use super::{ContainerPath, Cp, STANDARD_STREAM, into_async, join, spawn_blocking};
 use crate::client::{ClientError, escape};
 use crate::commands::CommandError;
-use crate::output;
+use crate::{output, platform};
 
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -52,9 +46,8 @@ fn target<'a>(
     }
 }
 
-fn open(path: &str, flags: OFlag) -> Result<OwnedFd, CommandError> {
-    let result = nix::fcntl::open(path, OFlag::O_PATH | OFlag::O_CLOEXEC | flags, Mode::empty());
-    result.map_err(|cause| CommandError::File { path: path.into(), cause: cause.into() })
+fn file_error(path: &str) -> impl Fn(io::Error) -> CommandError {
+    move |cause| CommandError::File { path: path.into(), cause }
 }
 
 /// Passes on the output of a session, and succeeds if the node reports success.
@@ -142,15 +135,17 @@ impl ContainerPath<'_> {
         };
 
         let (directory, name) = target((self.path, stat.is_directory()), (&to, is_existing_directory))?;
-        let directory = open(directory, OFlag::O_DIRECTORY)?;
+        // The dot makes this fail unless it is a directory.
+        fs::metadata(Path::new(directory).join(".")).map_err(file_error(directory))?;
+        let directory = PathBuf::from(directory);
         let session = read(name).await?;
 
-        let owner = (!cp.archive).then(|| (geteuid().as_raw(), getegid().as_raw()));
+        let keeps_owners = cp.archive;
         let (writer, reader) = Pipe::pair()?;
         let name = name.to_owned();
         let extractor = spawn_blocking(move || {
-            let into = Confinement::Local { directory: &directory, name: Path::new(&name) };
-            runtime::extract(BufReader::with_capacity(CHUNK_BYTES, &reader), &into, owner)?;
+            let archive = BufReader::with_capacity(CHUNK_BYTES, &reader);
+            platform::extract(archive, &directory, Path::new(&name), keeps_owners)?;
             io::copy(&mut &reader, &mut io::sink()).map(drop)
         });
 
@@ -176,8 +171,9 @@ impl ContainerPath<'_> {
             return self.send(&path, cp, standard_input()?, async { Ok(()) }).await;
         }
 
-        let source = open(&cp.from, if cp.follow_link { OFlag::empty() } else { OFlag::O_NOFOLLOW })?;
-        let kind = File::from(source.try_clone()?).metadata()?.file_type();
+        let source = if cp.follow_link { fs::canonicalize(&cp.from) } else { Ok(PathBuf::from(&cp.from)) };
+        let source = source.map_err(file_error(&cp.from))?;
+        let kind = fs::symlink_metadata(&source).map_err(file_error(&cp.from))?.file_type();
         if !kind.is_dir() && !kind.is_file() && !kind.is_symlink() {
             return Err(CommandError::Failed(format!("{} is not a file or directory", cp.from)));
         }
@@ -190,7 +186,7 @@ impl ContainerPath<'_> {
         let (reader, writer) = Pipe::pair()?;
         let name = name.to_owned();
         let packer = spawn_blocking(move || {
-            runtime::export(source, Path::new(&name), BufWriter::with_capacity(CHUNK_BYTES, writer))
+            platform::export(&source, Path::new(&name), BufWriter::with_capacity(CHUNK_BYTES, writer))
         });
 
         self.send(directory, cp, into_async(reader)?, join(packer)).await

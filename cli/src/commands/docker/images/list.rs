@@ -11,7 +11,6 @@ use super::{align_columns, familiar_parts, text, transfer};
 use crate::client::Client;
 use crate::commands::CommandError;
 use crate::commands::docker::template::Template;
-use crate::commands::kubernetes::resources;
 use crate::output;
 
 const DEFAULT_TABLE_FORMAT: &str = r"table {{.Repository}}\t{{.Tag}}\t{{.ID}}\t{{.CreatedSince}}\t{{.Size}}";
@@ -51,7 +50,7 @@ impl Images {
     }
 
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let list = client.get(&resources::kind("images")?.path(None)).await?;
+        let list = super::own::visible_images(client).await?;
         let mut images: Vec<&Value> = list["items"].as_array().into_iter().flatten().collect();
         images.sort_by_key(|image| std::cmp::Reverse(text(image, "/metadata/creationTimestamp")));
 
@@ -60,7 +59,7 @@ impl Images {
         filters.extend(self.name.clone().map(Filter::Reference));
         images.retain(|image| filters.iter().all(|filter| filter.matches(image)));
 
-        let now = ::agent::clock::wall();
+        let now = portable::clock::wall();
         let rows = images.into_iter().map(|image| self.row(image, now));
         let rows: Vec<Value> = rows.collect();
 

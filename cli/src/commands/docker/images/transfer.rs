@@ -200,16 +200,26 @@ async fn tags(client: &Client, name: &str) -> Result<Vec<String>, CommandError> 
     }
 }
 
-/// The credentials for the image's registry and for its mirrors.
 async fn logins(client: &Client, image: &Reference) -> Result<Vec<u8>, CommandError> {
-    let path = Endpoint::Mirrors.with_query(&format!("name={}", escape(&image.to_string())));
-    let Mirrors { mirrors } = match client.fetch(&path).await {
-        // An older agent lacks this route.
-        Err(ClientError::Api { code: 404, .. }) => Mirrors::default(),
-        response => response?,
-    };
+    logins_for(client, std::slice::from_ref(image)).await
+}
 
-    logins::credentials_for(std::iter::once(image.registry()).chain(mirrors.iter().map(String::as_str)))
+/// The credentials for the images' registries and for their mirrors.
+pub async fn logins_for(client: &Client, images: &[Reference]) -> Result<Vec<u8>, CommandError> {
+    let mut registries = Vec::new();
+    for image in images {
+        let path = Endpoint::Mirrors.with_query(&format!("name={}", escape(&image.to_string())));
+        let Mirrors { mirrors } = match client.fetch(&path).await {
+            // An older agent lacks this route, and a user who may only build lacks the permission.
+            Err(ClientError::Api { code: 403 | 404, .. }) => Mirrors::default(),
+            response => response?,
+        };
+
+        registries.push(image.registry().to_string());
+        registries.extend(mirrors);
+    }
+
+    logins::credentials_for(registries.iter().map(String::as_str))
 }
 
 /// Sends the request, shows the layers' progress, and returns the result.
@@ -270,7 +280,7 @@ pub fn progress_bar(transferred: u64, size: u64, width: usize) -> String {
 pub fn terminal() -> Option<(usize, usize)> {
     let can_redraw =
         std::io::stdout().is_terminal() && std::env::var("TERM").is_ok_and(|term| term != "dumb");
-    let (width, height) = runtime::terminal_size(std::io::stdout()).ok().filter(|_| can_redraw)?;
+    let (width, height) = portable::terminal_size(std::io::stdout()).ok().filter(|_| can_redraw)?;
     Some((usize::from(width), usize::from(height)))
 }
 

@@ -1,5 +1,7 @@
 //! `skein stack deploy`: applies a project's objects in the order of `depends_on`, and deletes those that left it.
 
+mod tenant;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -67,9 +69,12 @@ pub struct Deploy {
 impl Deploy {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let deployed = self.named.in_cluster(client);
-        let project = self.project.load(deployed.name)?;
+        let mut project = self.project.load(deployed.name)?;
         let node = run::select_node(client, None).await?;
-        let existing_objects = deployed.resources(&project).await?;
+        let mut existing_objects = deployed.resources(&project).await?;
+
+        tenant::name_images(deployed, &mut project, !self.no_build).await?;
+        tenant::choose_network(deployed, &mut project, &mut existing_objects).await?;
 
         let folder = self.project.folder()?;
         let read_shipment = |source: &Path| shipping::read(&folder, source);
@@ -92,10 +97,20 @@ impl Deploy {
         let services = translate(&BTreeMap::new())?.services;
 
         if !self.dry_run {
-            project::provide_images(client, &services, !self.no_build).await?;
+            project::provide_images(client, deployed.namespace, &services, !self.no_build).await?;
         }
 
-        let mut stack = translate(&project::inspect_images(client, &services).await?)?;
+        let images = project::inspect_images(client, deployed.namespace, &services).await?;
+        for service in &services {
+            if !self.dry_run && !images.contains_key(&service.image) {
+                output::warn(&format!(
+                    "service {}: you may not pull {}, so its node does that: the image's HEALTHCHECK and VOLUME take effect with the next deploy",
+                    service.name, service.image
+                ));
+            }
+        }
+
+        let mut stack = translate(&images)?;
         for warning in stack.warnings.iter() {
             output::warn(warning);
         }

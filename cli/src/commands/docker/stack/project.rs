@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use api::skein_v1::{Endpoint, ImageDetails};
+use api::skein_v1::ImageDetails;
 use clap::{Args, Parser};
 use docker_compat::stack::{Build, Service, Source};
 use serde_json::Value;
 
-use crate::client::{Client, ClientError, escape};
-use crate::commands::CommandError;
+use crate::client::{Client, ClientError};
 use crate::commands::docker::{build, compose, images};
+use crate::commands::{CommandError, if_allowed};
 
 /// The files that Compose looks for, in the working directory and then in its parents.
 const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
@@ -91,31 +91,33 @@ pub fn read(source: Source<'_>) -> Result<Vec<u8>, String> {
 /// Builds first, because a service may use the image of another.
 pub async fn provide_images(
     client: &Client,
+    namespace: &str,
     services: &[Service],
     may_build: bool,
 ) -> Result<(), CommandError> {
     for service in services.iter().filter(|_| may_build) {
         if let Some(build) = &service.build {
             eprintln!("Building {}", service.name);
-            run_build(client, build).await?;
+            run_build(client, namespace, build).await?;
         }
     }
 
     for service in services.iter().filter(|service| service.build.is_none() || !may_build) {
-        images::ensure_present(client, &service.image, service.pull, false).await?;
+        // Otherwise the node pulls it, as for any pod.
+        if_allowed(images::ensure_present(client, &service.image, service.pull, false).await)?;
     }
 
     Ok(())
 }
 
-async fn run_build(client: &Client, build: &Build) -> Result<(), CommandError> {
+async fn run_build(client: &Client, namespace: &str, build: &Build) -> Result<(), CommandError> {
     #[derive(Parser)]
     struct CommandLine {
         #[command(flatten)]
         build: build::Build,
     }
 
-    let mut words = vec!["skein build".to_string()];
+    let mut words = vec!["skein build".to_string(), format!("--namespace={namespace}")];
     let inline_dockerfile = tempfile::NamedTempFile::new()?;
     if let Some(text) = &build.dockerfile {
         std::fs::write(&inline_dockerfile, text)?;
@@ -129,11 +131,12 @@ async fn run_build(client: &Client, build: &Build) -> Result<(), CommandError> {
 /// The digest and the `Config` of each image that the cluster has.
 pub async fn inspect_images(
     client: &Client,
+    namespace: &str,
     services: &[Service],
 ) -> Result<BTreeMap<String, (String, Value)>, CommandError> {
     let mut images_by_name = BTreeMap::new();
     for Service { image: name, .. } in services {
-        match client.fetch(&Endpoint::InspectImage.with_query(&format!("name={}", escape(name)))).await {
+        match client.fetch(&images::own::details_path(client, namespace, name).await?).await {
             Ok(ImageDetails { image, mut config, .. }) => {
                 images_by_name.insert(
                     name.clone(),

@@ -17,7 +17,8 @@ use crate::support::shell::{expect_exit, expect_success, try_sh};
 use crate::support::world::{World, pod};
 
 const REGISTRY: &str = "registry.skein:5000";
-/// The node in the users' kubeconfigs, which they try first.
+const NODES: usize = 3;
+/// The node in the users' kubeconfigs. They try it first, but another one takes over if it is slow.
 const BUILDER: usize = 1;
 const ENDLESS_BUILD: &str = "FROM small:1\nRUN echo started-$((6*7)); sleep 4242";
 
@@ -130,15 +131,19 @@ fn as_root(world: &World, line: &str) -> String {
     expect_success(world, 0, &format!("set -e; {line}"))
 }
 
-fn until_builder_is_clean(world: &World) {
-    let leftovers =
-        "ls /var/lib/skein/uploads 2>/dev/null; grep -l '^sleep.4242' -a /proc/[0-9]*/cmdline 2>/dev/null";
-    world.until("the step and its context are gone", || try_sh(world, BUILDER, leftovers).1.is_empty());
+/// The node that has a build's context or runs the endless step.
+fn building_node(world: &World) -> Option<usize> {
+    let traces = "exec 2>/dev/null; ls /var/lib/skein/uploads; grep -l '^sleep.4242' -a /proc/[0-9]*/cmdline";
+    (0..NODES).find(|node| !try_sh(world, *node, traces).1.is_empty())
+}
+
+fn until_nodes_are_clean(world: &World) {
+    world.until("the step and its context are gone", || building_node(world).is_none());
 }
 
 #[test]
 fn users_build_and_deploy_from_outside() {
-    let world = &World::cluster(3, "laptop");
+    let world = &World::cluster(NODES, "laptop");
     for user in ["ann", "bob"] {
         as_root(
             world,
@@ -223,7 +228,7 @@ fn building_needs_its_own_role(ann: &Laptop<'_>, bob: &Laptop<'_>) {
             && entry["annotations"]["skein.dev/build-tags"] == format!("{REGISTRY}/ann/app:1")
     };
     world.until("the build is audited", || {
-        try_sh(world, BUILDER, "cat /var/lib/skein/audit/*").1.lines().any(is_logged)
+        (0..NODES).any(|node| try_sh(world, node, "cat /var/lib/skein/audit/*").1.lines().any(is_logged))
     });
 }
 
@@ -275,7 +280,7 @@ fn tenant_reads_only_images_that_it_may_pull(ann: &Laptop<'_>, bob: &Laptop<'_>)
 
     // The built-in registry also plays an external one, which needs a login.
     let hosts = r#"server = "https://127.0.0.1:5000"\nskip_verify = true\n"#;
-    for host in 0..3 {
+    for host in 0..NODES {
         let directory = "/etc/skein/certs.d/corp.test";
         expect_success(
             world,
@@ -296,7 +301,9 @@ fn tenant_reads_only_images_that_it_may_pull(ann: &Laptop<'_>, bob: &Laptop<'_>)
 fn tenant_gets_nothing_of_the_node(ann: &Laptop<'_>) {
     let world = ann.world;
     let tag = format!("-t {REGISTRY}/ann/try");
-    expect_success(world, BUILDER, "mkdir /srv/node; echo of-the-node >/srv/node/file");
+    for node in 0..NODES {
+        expect_success(world, node, "mkdir /srv/node; echo of-the-node >/srv/node/file");
+    }
 
     ann.prints("ln -s /srv/node app/link", "");
     let url = format!("http://{}:8080/file", world.host(BUILDER).address());
@@ -425,12 +432,12 @@ fn files_are_copied_both_ways(ann: &Laptop<'_>) {
 fn cancelled_build_leaves_nothing(ann: &Laptop<'_>, bob: &Laptop<'_>) {
     let world = ann.world;
     drop(ann.start_endless_build(&format!("{REGISTRY}/ann/endless")));
-    until_builder_is_clean(world);
+    until_nodes_are_clean(world);
 
     let build = bob.start_endless_build(&format!("{REGISTRY}/bob/endless"));
     as_root(world, "skein delete rolebinding builder -n bob");
     build.expect_failure(world, "the permission to build was revoked");
-    until_builder_is_clean(world);
+    until_nodes_are_clean(world);
 }
 
 fn build_fails_with_its_node_and_works_on_another(ann: &Laptop<'_>) {
@@ -438,14 +445,14 @@ fn build_fails_with_its_node_and_works_on_another(ann: &Laptop<'_>) {
     let tag = format!("{REGISTRY}/ann/endless");
 
     let build = ann.start_endless_build(&tag);
-    world.host(BUILDER).kill_agent(Signal::SIGKILL).unwrap();
+    let node = building_node(world).unwrap();
+    world.host(node).kill_agent(Signal::SIGKILL).unwrap();
     build.expect_failure(world, "run the build again");
-    until_builder_is_clean(world);
-    world.until("the agent is back", || world.api(BUILDER).get("/api/v1/namespaces/ann").is_ok());
+    until_nodes_are_clean(world);
+    world.until("the agent is back", || world.api(node).get("/api/v1/namespaces/ann").is_ok());
 
     let build = ann.start_endless_build(&tag);
-    assert_ne!(try_sh(world, BUILDER, "ls /var/lib/skein/uploads 2>/dev/null").1, "", "another node builds");
-    world.host(BUILDER).kill(KillMode::Silent).unwrap();
+    world.host(building_node(world).unwrap()).kill(KillMode::Silent).unwrap();
     build.expect_failure(world, "run the build again");
 
     assert!(!ann.prints("skein images", "ann/app").contains("endless"));

@@ -229,7 +229,8 @@ fn unsupported_commands_name_the_remedy(ann: &Account<'_>) {
 
     // Without root, an archive's owners cannot be kept.
     let context = "cd; echo 'FROM small:1' >Dockerfile; tar --owner=0 -cz Dockerfile";
-    Account::issue(world, 0, "").prints(&format!("{context} | skein build -q -t laptop -"), "sha256:");
+    run_as_root(world, 0, "skein create rolebinding builder -n shop --clusterrole skein:builder --user ann");
+    ann.prints(&format!("{context} | skein build -q -t registry.skein:5000/ann/app -"), "sha256:");
 
     ann.fails("skein run -v /etc:/etc small:1", "not from this machine");
     ann.fails("skein run -P small:1", "specify the ports with -p");

@@ -11,7 +11,7 @@ mod environment;
 pub(crate) mod fencing;
 mod fields;
 pub(crate) mod host_ports;
-mod limits;
+pub(crate) mod limits;
 mod lost;
 pub(crate) mod plan;
 pub(crate) mod pod_task;

@@ -185,7 +185,7 @@ impl Plugin {
 
         let current = self.current.lock().clone();
         if let Some(credential) = current
-            && credential.expires.is_none_or(|expires| agent::clock::wall() < expires)
+            && credential.expires.is_none_or(|expires| portable::clock::wall() < expires)
         {
             return Ok(credential);
         }

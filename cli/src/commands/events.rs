@@ -128,7 +128,7 @@ impl Docker {
             }
         }
 
-        if self.until.is_some_and(|until| until.duration_since(agent::clock::wall()) <= CLOCK_SKEW) {
+        if self.until.is_some_and(|until| until.duration_since(portable::clock::wall()) <= CLOCK_SKEW) {
             Ok(())
         } else {
             Err(CommandError::Failed(
@@ -171,7 +171,7 @@ fn line(event: &Value) -> String {
 fn time(text: &str) -> Result<Timestamp, String> {
     let from_unix_seconds =
         || Timestamp::from_duration(SignedDuration::try_from_secs_f64(text.parse().ok()?).ok()?).ok();
-    let from_duration = || agent::clock::wall().checked_sub(api::duration::parse(text)?).ok();
+    let from_duration = || portable::clock::wall().checked_sub(api::duration::parse(text)?).ok();
     let from_local_time = || TimeZone::system().to_timestamp(text.parse().ok()?).ok();
     let timestamp =
         from_unix_seconds().or_else(from_duration).or_else(|| text.parse().ok()).or_else(from_local_time);

@@ -3,8 +3,7 @@
 use std::io::{ErrorKind, IsTerminal};
 use std::process::ExitCode;
 
-use agent::mesh::wire::ExecFrame;
-use agent::server::pod_streams::{read_frame, write_frame};
+use portable::frames::{ExecFrame, read_frame, write_frame};
 use api::skein_v1::Endpoint;
 use clap::Args;
 use serde_json::Value;
@@ -301,7 +300,7 @@ async fn forward_input(frames: mpsc::Sender<Outgoing>, may_detach: bool) {
 
 async fn forward_resizes(frames: mpsc::Sender<Outgoing>) {
     let Ok(mut changes) = signal(SignalKind::window_change()) else { return };
-    while let Ok((width, height)) = runtime::terminal_size(std::io::stdin()) {
+    while let Ok((width, height)) = portable::terminal_size(std::io::stdin()) {
         if frames.send(Outgoing::Frame(ExecFrame::Resize { width, height })).await.is_err() {
             return;
         }

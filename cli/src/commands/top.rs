@@ -190,7 +190,7 @@ async fn measure(client: &Client, paths: &[String]) -> Option<Usage> {
             memory_bytes += usage.memory_bytes;
         }
 
-        Some((::agent::clock::monotonic(), cpu_ns, memory_bytes))
+        Some((portable::clock::monotonic(), cpu_ns, memory_bytes))
     };
 
     let (started_at, before_ns, _) = sample().await?;

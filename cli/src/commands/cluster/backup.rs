@@ -8,7 +8,7 @@ pub mod volumes;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use agent::clock;
+use portable::clock;
 use api::skein_v1::{
     BackupChange, BackupContents, BackupResult, BackupRun, BackupStatus, BackupSummary, ClusterRestore,
     Endpoint,

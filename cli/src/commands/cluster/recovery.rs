@@ -5,8 +5,8 @@
 use std::io::Write;
 use std::path::Path;
 
-use agent::copies::ImageHealth;
-use agent::recovery::{Schedule, Survivor, Verdict};
+use api::skein_v1::copies::ImageHealth;
+use api::skein_v1::recovery::{Schedule, Survivor, Verdict};
 use api::skein_v1::{Endpoint, RecoverRequest, SetupResponse};
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -153,7 +153,7 @@ async fn download(client: &Client, temporary: &Path) -> Result<u64, CommandError
         }
 
         // Sync periodically, because the node's store may be on the same disk.
-        if bytes - synced_bytes >= ::agent::identity::SYNC_INTERVAL_BYTES as u64 {
+        if bytes - synced_bytes >= portable::SYNC_INTERVAL_BYTES as u64 {
             file.sync_data()?;
             synced_bytes = bytes;
         }
@@ -209,7 +209,7 @@ pub async fn restore(
         let mut request =
             client::request_builder(Method::POST, &Endpoint::RestoreSnapshot.with_query(&query));
         if let Some(key) = &key {
-            request = request.header(agent::start::RECOVERY_KEY_HEADER, key);
+            request = request.header(api::skein_v1::recovery::RECOVERY_KEY_HEADER, key);
         }
         request.body(full_body(bytes.clone()))
     };

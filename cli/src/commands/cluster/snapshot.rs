@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use agent::copies::ImageHealth;
+use api::skein_v1::copies::ImageHealth;
 use api::skein_v1::{Endpoint, ScheduleChange};
 use clap::{Args, Subcommand};
 

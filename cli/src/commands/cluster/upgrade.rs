@@ -10,8 +10,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use agent::clock;
-use agent::members::upgrading;
+use portable::clock;
+use api::members::UNTIL_ANNOTATION;
 use api::fitness::Cause;
 use api::skein_v1::{Endpoint, MemberState};
 use clap::Args;
@@ -316,7 +316,7 @@ async fn unmark_upgrading(client: &Client, node: &str) {
 
 async fn annotate(client: &Client, node: &str, until: Value) -> Result<(), String> {
     let path = format!("/api/v1/nodes/{}", escape(node));
-    let patch = json!({"metadata": {"annotations": {upgrading::UNTIL_ANNOTATION: until}}}).to_string();
+    let patch = json!({"metadata": {"annotations": {UNTIL_ANNOTATION: until}}}).to_string();
     retry_for(10, async || {
         let request =
             client.request_json(Method::PATCH, &path, "application/merge-patch+json", patch.clone().into());

@@ -1,6 +1,6 @@
 //! Requests for the agent's volume, network and prune operations, which agents of earlier releases lack.
 
-use agent::docker::Pruned;
+use api::skein_v1::pruning::Pruned;
 use api::errors::Reason;
 use api::skein_v1::Endpoint;
 use serde::de::DeserializeOwned;

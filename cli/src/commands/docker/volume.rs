@@ -7,7 +7,7 @@ pub mod moves;
 pub mod replicated;
 mod resize;
 
-use agent::docker::PrunedVolumes;
+use api::skein_v1::pruning::PrunedVolumes;
 use api::skein_v1::Endpoint;
 use api::{Object, containers};
 use clap::Subcommand;

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use agent::server::pod_streams::splice;
+use portable::splice::splice;
 use api::skein_v1::Endpoint;
 use api::typed::Pod;
 use clap::Args;

@@ -143,7 +143,7 @@ async fn show(logs: &Logs, client: &Client, pod: &DeletedPod) -> Result<(), Comm
 }
 
 fn table(pods: &[DeletedPod]) -> String {
-    let now = agent::clock::wall();
+    let now = portable::clock::wall();
     let row = |pod: &DeletedPod| {
         vec![
             pod.name.clone(),

@@ -1,7 +1,6 @@
 //! Opens a log and reads it in chunks, each from standard output or standard error.
 
-use agent::mesh::wire::ExecFrame;
-use agent::server::pod_streams::read_frame;
+use portable::frames::{ExecFrame, read_frame};
 use api::skein_v1::Endpoint;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;

@@ -130,7 +130,7 @@ impl Run {
         let cluster = Installed::new(facts, &plan, objects, endpoints, interrupted.clone());
 
         // This thread keeps serving the connections of the blocking calls.
-        let playback = agent::clock::blocking(move || {
+        let playback = portable::clock::blocking(move || {
             self.play_and_clean_up(Session::new(cluster, interrupted), &scenario)
         });
 

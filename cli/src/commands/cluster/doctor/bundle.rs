@@ -141,7 +141,7 @@ async fn gather(client: &Client, checks: impl Future<Output = Content>) -> Vec<F
     let (mut files, metrics) = tokio::join!(join_all(sources), metrics(client));
     files.extend(metrics);
 
-    let version_text = format!("{}\ngathered at {}\n", crate::commands::version(), agent::clock::wall());
+    let version_text = format!("{}\ngathered at {}\n", crate::commands::version(), portable::clock::wall());
     files.push(("version.txt".into(), Ok(version_text)));
     files
 }
@@ -155,7 +155,7 @@ fn source<'a>(
 }
 
 fn deadline(timeout: Duration) -> Instant {
-    Instant::from_std(agent::clock::monotonic() + timeout)
+    Instant::from_std(portable::clock::monotonic() + timeout)
 }
 
 async fn with_deadline<T>(
@@ -269,7 +269,7 @@ fn write_archive(file: impl Write, texts: &[(String, String)]) -> io::Result<()>
         header.set_mode(0o600);
         header.set_uid(0);
         header.set_gid(0);
-        header.set_mtime(agent::clock::wall().as_second().try_into().unwrap_or(0));
+        header.set_mtime(portable::clock::wall().as_second().try_into().unwrap_or(0));
         archive.append_data(&mut header, format!("{ARCHIVE_DIRECTORY}/{name}"), text.as_bytes())?;
     }
 

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use ::agent::clock::millis;
+use portable::clock::millis;
 use api::skein_v1::BuildEvent;
 use clap::ValueEnum;
 
@@ -34,7 +34,7 @@ pub struct Progress {
 }
 
 fn columns() -> Option<usize> {
-    let (width, _) = runtime::terminal_size(std::io::stderr()).ok()?;
+    let (width, _) = portable::terminal_size(std::io::stderr()).ok()?;
     (width > 20 && std::env::var("TERM").is_ok_and(|term| term != "dumb")).then_some(width.into())
 }
 

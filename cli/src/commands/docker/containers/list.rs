@@ -66,7 +66,7 @@ impl Ps {
         let client = &client.with_local_fallback();
         let namespace = (!self.all_namespaces).then_some(self.namespace.as_str());
         let list = client.get(&resources::kind("pods")?.path(namespace)).await?;
-        let now = ::agent::clock::wall();
+        let now = portable::clock::wall();
 
         let mut pods: Vec<&Value> = list["items"].as_array().into_iter().flatten().collect();
         if let Some(node) = &self.node {

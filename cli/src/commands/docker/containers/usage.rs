@@ -9,7 +9,7 @@ use std::time::Duration;
 use api::skein_v1::Endpoint;
 use api::tables::bytes;
 use clap::Args;
-use runtime::{Process, Usage};
+use api::skein_v1::usage::{Process, Usage};
 use serde_json::Value;
 
 use super::SHORT_ID_LENGTH;
@@ -138,7 +138,7 @@ fn row(
     previous_samples: &mut BTreeMap<String, (u64, std::time::Instant)>,
 ) -> Vec<String> {
     let id = pods::id(pod);
-    let now = ::agent::clock::monotonic();
+    let now = portable::clock::monotonic();
     let Usage { cpu_ns, memory_bytes: memory, .. } = *usage;
 
     let last_sample = previous_samples.insert(format!("{id}/{container}"), (cpu_ns, now));

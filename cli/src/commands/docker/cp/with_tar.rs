@@ -5,8 +5,7 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream as Pipe;
 use std::path::{Component, Path, PathBuf};
 
-use agent::mesh::wire::ExecFrame;
-use agent::server::pod_streams::{read_frame, write_frame};
+use portable::frames::{ExecFrame, read_frame, write_frame};
 use api::skein_v1::Endpoint;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

@@ -83,7 +83,7 @@ impl Inspect {
 impl History {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let response = fetch(client, &self.image).await?;
-        let rows = steps(&response, ::agent::clock::wall(), self.no_trunc);
+        let rows = steps(&response, portable::clock::wall(), self.no_trunc);
 
         if self.quiet {
             for row in rows.iter() {

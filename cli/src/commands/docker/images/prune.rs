@@ -1,6 +1,6 @@
 //! `skein image prune`: removes unused images.
 
-use agent::docker::PrunedImages;
+use api::skein_v1::pruning::PrunedImages;
 use api::skein_v1::Endpoint;
 use api::tables::bytes;
 use clap::Args;

@@ -4,8 +4,8 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use agent::clock;
-use agent::volume_directory::{provisioned_path, volume_node};
+use portable::clock;
+use api::volume_directory::{provisioned_path, volume_node};
 use api::Object;
 use api::containers::names;
 use api::skein_v1::{Endpoint, MovePhase, MoveRequest, MoveStatus, VolumeMove};

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use agent::clock;
+use portable::clock;
 use api::containers::names;
 use api::replication::{ReplicaState, Request, Status};
 use api::skein_v1::{DestinationRequest, Endpoint, PromoteRequest, ReplicatedVolume};

@@ -1,6 +1,6 @@
 //! Describes a CertificateSigningRequest: above all the identity that approving it would grant.
 
-use agent::identity::pki::requests::Request;
+use portable::certificates::Request;
 use api::typed::CertificateSigningRequest;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

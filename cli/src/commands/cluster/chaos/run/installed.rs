@@ -11,8 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use agent::mesh::wire::ExecFrame;
-use agent::server::pod_streams::read_frame;
+use portable::frames::{ExecFrame, read_frame};
 use api::skein_v1::{DrillKind, DrillRequest, Endpoint, MemberState};
 use hyper::Method;
 use parking_lot::Mutex;

@@ -73,7 +73,7 @@ async fn get(client: &Client, object: &Object) -> Result<Option<Value>, ClientEr
 impl Objects {
     /// `namespace` is for objects that name none.
     pub fn new(namespace: &str) -> Objects {
-        let id = api::names::suffix(agent::clock::random_u64(), 8);
+        let id = api::names::suffix(portable::clock::random_u64(), 8);
         let scope = Scope { namespace: namespace.into() };
         Objects { id, scope, planned: Vec::new(), prober: None }
     }
@@ -297,7 +297,7 @@ impl Objects {
 
     /// Deletes what the run created, and waits until it is gone. Returns a message for each object that is left.
     pub async fn delete(&self, client: &Client) -> Vec<String> {
-        let deadline = agent::clock::monotonic() + DELETE_TIMEOUT;
+        let deadline = portable::clock::monotonic() + DELETE_TIMEOUT;
         let mut remaining: Vec<(&Object, String)> =
             self.all().rev().map(|object| (object, String::new())).collect();
         loop {
@@ -309,7 +309,7 @@ impl Objects {
                 }
             }
 
-            if remaining.is_empty() || agent::clock::monotonic() >= deadline {
+            if remaining.is_empty() || portable::clock::monotonic() >= deadline {
                 break;
             }
 

@@ -5,13 +5,13 @@ pub mod report;
 use std::process::ExitCode;
 
 use api::Kind;
+use api::errors::Reason;
 use api::skein_v1::{Diagnosis, Endpoint, Health, Problems, diagnosed_kind};
 use api::typed::Node;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::docker::containers::explain_unknown_route;
 use super::kubernetes::{lookup, resources};
 use super::{CommandError, Scope, pods};
 use crate::client::{Client, decode, escape};
@@ -162,7 +162,10 @@ impl Why {
 }
 
 async fn fetch<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, CommandError> {
-    client.fetch(path).await.map_err(explain_unknown_route)
+    match client.fetch(path).await {
+        Err(error) if error.reason() == Some(Reason::UnknownRoute) => Err(CommandError::OlderAgent),
+        result => Ok(result?),
+    }
 }
 
 fn is_diagnosed(kind: &Kind) -> bool {

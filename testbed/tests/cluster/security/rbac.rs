@@ -131,7 +131,7 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
                 _ if ["/problems", "/diagnosis/", "/connection/"].iter().any(|part| path.contains(part)) => {
                     is_get
                 }
-                "usage" | "changes" => is_get,
+                "usage" | "recent-usage" | "changes" => is_get,
                 "x" if path.starts_with("/skein/v1/volumes/") => is_get || method == "DELETE",
                 _ if path.starts_with("/skein/v1/volumes/") => is_get || is_post,
                 _ if path.contains("/deleted-pods/") || path.contains("/container-events") => is_get,

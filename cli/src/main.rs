@@ -16,6 +16,7 @@ mod terminal;
 
 use std::process::ExitCode;
 
+use commands::CommandError;
 use commands::parser::{self, ParseError};
 
 /// The exit code for an invalid command line, as in clap.
@@ -59,6 +60,10 @@ fn main() -> ExitCode {
         .and_then(|namespace| parser::parse_in(namespace, arguments()).ok())
         .unwrap_or(command);
     match (commands::run(command, client), output::failure()) {
+        (Err(CommandError::InvalidValue(message)), _) => {
+            output::error(&message);
+            ExitCode::from(EXIT_USAGE)
+        }
         (Err(error), _) => report_failure(&error),
         (Ok(_), Some(failure)) => report_failure(&failure),
         (Ok(code), None) => code,

@@ -20,6 +20,9 @@ pub enum CommandError {
     NotFound(String),
     #[error("{0}")]
     Timeout(String),
+    /// A flag's value that the parser cannot check. The exit code is that of an invalid command line.
+    #[error("{0}")]
+    InvalidValue(String),
     #[error("the agent is older than this command: upgrade its node, or use that node's own 'skein'")]
     OlderAgent,
     #[error("{name} is not ready: {NODE_HINT}")]

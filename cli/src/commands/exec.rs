@@ -3,9 +3,9 @@
 use std::io::{ErrorKind, IsTerminal};
 use std::process::ExitCode;
 
-use portable::frames::{ExecFrame, read_frame, write_frame};
 use api::skein_v1::Endpoint;
 use clap::Args;
+use portable::frames::{ExecFrame, read_frame, write_frame};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::signal::unix::{SignalKind, signal};

@@ -241,7 +241,11 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
     ("agent/src/keyring/keeper.rs", 1, Err("this machine's own file")),
     ("agent/src/members/membership.rs", 2, Ok("gossip-packet")),
     ("crates/portable/src/codec.rs", 1, Ok("mesh-request")),
-    ("agent/src/server/skein_api/remote_build/upload.rs", 1, Err("derived JSON, with a limit, from who may build")),
+    (
+        "agent/src/server/skein_api/remote_build/upload.rs",
+        1,
+        Err("derived JSON, with a limit, from who may build"),
+    ),
     ("agent/src/monitor.rs", 1, Err("derived JSON of a proven member")),
     ("agent/src/builds/commit.rs", 1, Err("derived JSON of a proven member")),
     ("agent/src/network/encryption/saved.rs", 1, Err("this node's own file")),
@@ -348,11 +352,18 @@ fn count_library_decodes(text: &str) -> usize {
 /// The crates' files outside of tests and targets, by their paths from the root.
 fn sources() -> Vec<(String, String)> {
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_path_buf();
-    let mut directories: Vec<PathBuf> =
-        ["agent", "raft-store", "crates/api", "crates/control", "crates/images", "crates/portable", "crates/runtime"]
-            .iter()
-            .map(|package| root.join(package).join("src"))
-            .collect();
+    let mut directories: Vec<PathBuf> = [
+        "agent",
+        "raft-store",
+        "crates/api",
+        "crates/control",
+        "crates/images",
+        "crates/portable",
+        "crates/runtime",
+    ]
+    .iter()
+    .map(|package| root.join(package).join("src"))
+    .collect();
 
     let mut files = Vec::new();
     while let Some(directory) = directories.pop() {

@@ -8,12 +8,12 @@ pub mod volumes;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use portable::clock;
 use api::skein_v1::{
     BackupChange, BackupContents, BackupResult, BackupRun, BackupStatus, BackupSummary, ClusterRestore,
     Endpoint,
 };
 use clap::Subcommand;
+use portable::clock;
 use serde::Serialize;
 use serde_json::{Value, json};
 

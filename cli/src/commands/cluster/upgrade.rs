@@ -10,12 +10,12 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use portable::clock;
-use api::members::UNTIL_ANNOTATION;
 use api::fitness::Cause;
+use api::members::UNTIL_ANNOTATION;
 use api::skein_v1::{Endpoint, MemberState};
 use clap::Args;
 use hyper::Method;
+use portable::clock;
 use serde_json::{Value, json};
 
 use super::{ClusterStatus, recovery};

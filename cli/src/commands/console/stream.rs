@@ -3,7 +3,6 @@
 //! Binary messages are the stream's bytes. The server's text messages are `{"open": true}` and, last, one of
 //! `{"exit": CODE}` and `{"code": STATUS, "message": TEXT}`. A terminal's client sends `{"width": W, "height": H}`.
 
-use portable::frames::{ExecFrame, read_frame, write_frame};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, StreamExt};
@@ -15,6 +14,7 @@ use hyper::header::{
 use hyper::upgrade::Upgraded;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use portable::frames::{ExecFrame, read_frame, write_frame};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -225,7 +225,7 @@ impl Build {
         style: Style,
     ) -> Result<BuildOutcome<ImageId>, CommandError> {
         if let Some(platform) = &self.platform {
-            check_build_platform(platform).map_err(CommandError::Failed)?;
+            check_build_platform(platform).map_err(CommandError::InvalidValue)?;
         }
 
         let inode = Path::new(&request.options.context).metadata()?.ino();

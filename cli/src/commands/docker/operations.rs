@@ -1,8 +1,8 @@
 //! Requests for the agent's volume, network and prune operations, which agents of earlier releases lack.
 
-use api::skein_v1::pruning::Pruned;
 use api::errors::Reason;
 use api::skein_v1::Endpoint;
+use api::skein_v1::pruning::Pruned;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

@@ -7,8 +7,8 @@ pub mod moves;
 pub mod replicated;
 mod resize;
 
-use api::skein_v1::pruning::PrunedVolumes;
 use api::skein_v1::Endpoint;
+use api::skein_v1::pruning::PrunedVolumes;
 use api::{Object, containers};
 use clap::Subcommand;
 use docker_compat::driver::Driver;

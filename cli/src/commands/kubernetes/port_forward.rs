@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
-use portable::splice::splice;
 use api::skein_v1::Endpoint;
 use api::typed::Pod;
 use clap::Args;
+use portable::splice::splice;
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
 

@@ -1,11 +1,11 @@
 //! Opens a log and reads it in chunks, each from standard output or standard error.
 
-use portable::frames::{ExecFrame, read_frame};
 use api::skein_v1::Endpoint;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use portable::frames::{ExecFrame, read_frame};
 
 use super::Logs;
 use crate::client::Client;

@@ -242,7 +242,9 @@ impl<'a> Endpoint<'a> {
     pub fn parse(method: &Method, route: &'a str) -> Option<Endpoint<'a>> {
         let segments = match route.split_once('/').unwrap_or((route, "")) {
             ("repositories", repository) => vec!["repositories", repository],
-            ("own-repositories", repository) if !repository.is_empty() => vec!["own-repositories", repository],
+            ("own-repositories", repository) if !repository.is_empty() => {
+                vec!["own-repositories", repository]
+            }
             _ => route.split('/').collect(),
         };
         Endpoint::from_segments(method, &segments)

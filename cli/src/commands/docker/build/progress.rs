@@ -5,9 +5,9 @@
 
 use std::collections::VecDeque;
 
-use portable::clock::millis;
 use api::skein_v1::BuildEvent;
 use clap::ValueEnum;
+use portable::clock::millis;
 
 /// The number of output lines shown for a running step, and for a failed one.
 const RUNNING_STEP_LINES: usize = 6;

@@ -7,9 +7,9 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use api::skein_v1::Endpoint;
+use api::skein_v1::usage::{Process, Usage};
 use api::tables::bytes;
 use clap::Args;
-use api::skein_v1::usage::{Process, Usage};
 use serde_json::Value;
 
 use super::SHORT_ID_LENGTH;

@@ -5,8 +5,8 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream as Pipe;
 use std::path::{Component, Path, PathBuf};
 
-use portable::frames::{ExecFrame, read_frame, write_frame};
 use api::skein_v1::Endpoint;
+use portable::frames::{ExecFrame, read_frame, write_frame};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{ContainerPath, into_async, join, spawn_blocking};

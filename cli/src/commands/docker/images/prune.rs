@@ -1,7 +1,7 @@
 //! `skein image prune`: removes unused images.
 
-use api::skein_v1::pruning::PrunedImages;
 use api::skein_v1::Endpoint;
+use api::skein_v1::pruning::PrunedImages;
 use api::tables::bytes;
 use clap::Args;
 

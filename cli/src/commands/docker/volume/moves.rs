@@ -4,13 +4,13 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use portable::clock;
-use api::volume_directory::{provisioned_path, volume_node};
 use api::Object;
 use api::containers::names;
 use api::skein_v1::{Endpoint, MovePhase, MoveRequest, MoveStatus, VolumeMove};
 use api::typed::{PersistentVolume, Pod, VolumePhase};
+use api::volume_directory::{provisioned_path, volume_node};
 use clap::Args;
+use portable::clock;
 
 use super::replicated;
 use crate::client::{self, Client, ClientError};

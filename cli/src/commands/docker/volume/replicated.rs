@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-use portable::clock;
 use api::containers::names;
 use api::replication::{ReplicaState, Request, Status};
 use api::skein_v1::{DestinationRequest, Endpoint, PromoteRequest, ReplicatedVolume};
 use clap::Args;
+use portable::clock;
 
 use crate::client::{self, Client, ClientError};
 use crate::commands::CommandError;

@@ -1,9 +1,9 @@
 //! Describes a CertificateSigningRequest: above all the identity that approving it would grant.
 
-use portable::certificates::Request;
 use api::typed::CertificateSigningRequest;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use portable::certificates::Request;
 use serde_json::Value;
 
 use super::page::Page;

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use portable::frames::{ExecFrame, read_frame};
 use api::skein_v1::{DrillKind, DrillRequest, Endpoint, MemberState};
 use hyper::Method;
 use parking_lot::Mutex;
+use portable::frames::{ExecFrame, read_frame};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use scenario::clock;

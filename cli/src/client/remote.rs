@@ -29,8 +29,10 @@ use super::{Body, ClientError, full_body, reasons, request_builder, spawn};
 
 /// How long one node is tried alone before the next one is tried as well.
 const HEAD_START: Duration = Duration::from_millis(250);
-/// The timeout for connecting to a node and checking its readiness. One without a quorum responds after 3 seconds.
+/// The timeout for connecting to a node and checking it.
 const SELECTION_TIMEOUT: Duration = Duration::from_secs(6);
+/// A node without a quorum responds after 3 seconds, multiplied by its cluster's timeout factor.
+const READINESS_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often a node is checked while its response is pending.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long those checks may fail. Giving up on a write leaves its outcome unknown, so it waits longer.
@@ -251,8 +253,14 @@ impl Remote {
         }
 
         let mut connection = self.connect(server).await?;
-        let readiness = connection.health("/readyz").await?;
-        Ok((connection, readiness))
+        if let Ok(readiness) = timeout(READINESS_TIMEOUT, connection.health("/readyz")).await {
+            return Ok((connection, readiness?));
+        }
+
+        // It may still be waiting for a quorum, and the first connection for its response.
+        let mut connection = self.connect(server).await?;
+        connection.health("/livez").await?;
+        Ok((connection, Health::NotReady))
     }
 
     async fn connect(&self, server: usize) -> Result<Connection, String> {

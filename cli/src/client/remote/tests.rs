@@ -16,6 +16,8 @@ enum Node {
     Frozen,
     Removed,
     NoQuorum,
+    /// Has no quorum, and a timeout factor that makes it wait longer than the client.
+    WaitingForQuorum,
     /// Is ready, but closes the connection after it has received any other request.
     Crashing,
     /// Is ready, but responds to nothing else.
@@ -42,7 +44,9 @@ async fn respond(
         (Node::Removed, _) => (503, "not ready: this node has been removed from the cluster"),
         (Node::NoQuorum, "/readyz") => (503, "not ready: this node cannot reach a quorum"),
         (Node::Crashing, "/") => return Err("crashed"),
-        (Node::Freezing, "/" | "/livez") => std::future::pending().await,
+        (Node::Freezing, "/" | "/livez") | (Node::WaitingForQuorum, "/readyz") => {
+            std::future::pending().await
+        }
         _ => (200, "ok"),
     };
 
@@ -138,6 +142,12 @@ async fn selection_falls_back_to_members_not_removed_nodes() {
         received.is_empty() && error.contains("has been removed") && error.contains("refused"),
         "{error}"
     );
+}
+
+#[tokio::test]
+async fn selection_falls_back_to_a_node_whose_readiness_check_is_slow() {
+    let sent = send(&[Node::Refusing, Node::WaitingForQuorum], request_builder(Method::GET, "/")).await;
+    assert_eq!(sent, (String::new(), vec!["1 GET".into()]));
 }
 
 #[tokio::test]

@@ -7,11 +7,12 @@ use std::process::ExitCode;
 use api::Kind;
 use api::errors::Reason;
 use api::skein_v1::{Diagnosis, Endpoint, Health, Problems, diagnosed_kind};
-use api::typed::Node;
+use api::typed::{Namespace, Node};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::error::if_allowed;
 use super::kubernetes::{lookup, resources};
 use super::{CommandError, Scope, pods};
 use crate::client::{Client, decode, escape};
@@ -143,6 +144,14 @@ impl Why {
         let endpoint = namespace.map_or(Endpoint::AllProblems, Endpoint::Problems);
 
         let list: Problems = fetch(client, &endpoint.path()).await?;
+        if let Some(namespace) = namespace
+            && list.problems.is_empty()
+            && !list.is_stale
+        {
+            // A misspelled namespace has no problems either.
+            if_allowed(client.get(&resources::path(Namespace::KIND, "", namespace)).await)?;
+        }
+
         self.print(&list, list.is_stale, || report::list(&list, namespace));
 
         // The worst is first.

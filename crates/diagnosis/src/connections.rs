@@ -1,10 +1,12 @@
 //! Finds what keeps a pod from connecting to a Service: its network, a NetworkPolicy, or the Service's own problem.
 
 use std::net::Ipv4Addr;
+use std::rc::Rc;
 
 use api::Object;
 use api::skein_v1::Health;
 use api::typed::{DnsPolicy, Network, NetworkPolicy, Pod, Protocol, Service, ServicePort};
+use serde_json::Value;
 
 use crate::finding::{Cause, Finding, link, listed, named_link, softened, summed, worst};
 use crate::pods;
@@ -87,11 +89,18 @@ fn service_causes(reader: &Reader<'_>, pod: &Object, service: &Object, wanted_po
 
     // Of two ports with one number, TCP is meant.
     let ports = services::ports_named(service, wanted_port);
-    let Some(port) = ports.into_iter().min_by_key(|port| services::protocol(*port) != Protocol::TCP) else {
-        return vec![services::missing_port(service, wanted_port)];
+    let port = ports.into_iter().min_by_key(|port| services::protocol(*port) != Protocol::TCP);
+
+    let (port, state) = match (port, wanted_port.parse()) {
+        (port, Ok(number)) if services::is_headless(service) => {
+            let mut declared_ports = Service::of(service).spec().ports();
+            let port = port.or(declared_ports.next()).unwrap_or(ServicePort::new(&Value::Null));
+            (port, Rc::new(services::direct_port_state(reader, service, port, number)))
+        }
+        (Some(port), _) => (port, services::port_state(reader, service, port)),
+        (None, _) => return vec![services::missing_port(service, wanted_port)],
     };
 
-    let state = services::port_state(reader, service, port);
     let mut causes = match network_blockage(reader, pod, service, &state) {
         Some(cause) => vec![cause],
         None => policy_blockages(reader, pod, service, port, &state),

@@ -23,6 +23,7 @@ const MAX_SAMPLES: usize = 3;
 const LISTEN_DELAY_SECONDS: i64 = 10;
 
 /// A ready endpoint.
+#[derive(Clone)]
 pub struct Target {
     pub address: String,
     pub port: u16,
@@ -170,6 +171,33 @@ pub fn port_state(reader: &Reader<'_>, service: &Object, port: ServicePort<'_>) 
     reader.memo(key, || examine_port(reader, service, port))
 }
 
+/// Its name resolves to the addresses of its pods, so its own ports are only hints.
+pub fn is_headless(service: &Object) -> bool {
+    Service::of(service).spec().cluster_ip() == "None"
+}
+
+/// The state of a headless Service for a client that connects to this port number of its pods.
+pub fn direct_port_state(
+    reader: &Reader<'_>,
+    service: &Object,
+    port: ServicePort<'_>,
+    number: u16,
+) -> PortState {
+    let state = port_state(reader, service, port);
+    let ready: Vec<Target> =
+        state.ready.iter().map(|target| Target { port: number, ..target.clone() }).collect();
+
+    let mut causes = state.causes.clone();
+    if protocol(port) == Protocol::TCP
+        && let Some(target) = ready.first()
+        && let Ok(pod) = reader.get(Pod::KIND, service.namespace(), &target.pod)
+    {
+        causes.extend(Backing { reader, service, port, ready: &ready }.closed_port(&pod));
+    }
+
+    PortState { ready, causes }
+}
+
 fn examine_port(reader: &Reader<'_>, service: &Object, port: ServicePort<'_>) -> PortState {
     let namespace = service.namespace();
     // Each node answers at this address itself.
@@ -305,7 +333,7 @@ impl Backing<'_> {
 
     /// The causes of ready pods that do not listen on the target port.
     fn closed_ports(&self, selected: &[&Summary]) -> Vec<Cause> {
-        if !self.port.exists() || protocol(self.port) != Protocol::TCP {
+        if is_headless(self.service) || protocol(self.port) != Protocol::TCP {
             return Vec::new();
         }
 
@@ -330,7 +358,19 @@ impl Backing<'_> {
             return None;
         }
 
-        let traffic = format!("Service {} sends traffic to port {}", self.service.name(), target.port);
+        let name = self.service.name();
+        let (traffic, port_remedy) = if is_headless(self.service) {
+            (
+                format!("The client connects to port {} of Service {name}", target.port),
+                "Use the port of the program",
+            )
+        } else {
+            (
+                format!("Service {name} sends traffic to port {}", target.port),
+                "Set the Service's targetPort to the port of the program",
+            )
+        };
+
         let is_local = |listener: &&SocketAddr| listener.port() == target.port && listener.ip().is_loopback();
         let cause = match listeners.iter().find(is_local) {
             Some(local) => Cause::failing(
@@ -346,7 +386,7 @@ impl Backing<'_> {
                 "PortNotListening",
                 &format!("{traffic}, but its pods listen on {}", listed(&open_ports)),
             )
-            .remedy("Set the Service's targetPort to the port of the program"),
+            .remedy(port_remedy),
         };
 
         let mut containers = Pod::of(pod).status().container_statuses();

@@ -2,6 +2,7 @@
 
 use api::Object;
 use api::containers::{current_run, lifecycle};
+use api::quantity::Quantity;
 use api::skein_v1::Health;
 use api::typed::{Container, ContainerStateTerminated, ContainerStatus, Pod, RestartPolicy, Secret};
 use jiff::Timestamp;
@@ -12,6 +13,8 @@ use crate::reader::Reader;
 
 /// A container that keeps crashing counts as recovered once it has run for this long.
 pub const STABLE_AFTER_SECONDS: i64 = 60;
+/// No program starts with less.
+const MIN_MEMORY_BYTES: i64 = 64 << 10;
 /// The exit codes of a process that has received SIGKILL or SIGTERM.
 const KILLED: [i64; 2] = [137, 143];
 
@@ -107,7 +110,11 @@ impl Subject<'_> {
         let title = self.title();
         let code = exit.exit_code();
 
-        if exit.reason() == "OOMKilled" {
+        let limit_bytes = self.spec.resources().limits().quantity("memory").map(Quantity::units);
+        if limit_bytes.is_some_and(|bytes| (1..MIN_MEMORY_BYTES).contains(&bytes)) {
+            Cause::failing("OutOfMemory", &format!("{title} cannot run with a memory limit below 64 KiB"))
+                .remedy("Check the unit of its resources.limits.memory: 128Mi is mebibytes, and 128m a fraction of a byte")
+        } else if exit.reason() == "OOMKilled" {
             let limit = self.spec.resources().limits().get("memory").and_then(|limit| limit.json().as_str());
             let limit = limit.map(|limit| format!(", at its limit of {limit}")).unwrap_or_default();
 

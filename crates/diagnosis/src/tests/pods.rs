@@ -330,3 +330,12 @@ fn finalizer_that_blocks_a_deletion_is_named() {
 
     cluster.expect("Pod/bare", Degraded, "BlockedByFinalizer", "example.org/cleanup");
 }
+
+#[test]
+fn memory_limit_in_millibytes_is_not_blamed_on_the_command() {
+    let mut cluster = Cluster::site();
+    cluster.set("Pod/web-1", "spec.containers.0.resources", json!({"limits": {"memory": "128m"}}));
+    cluster.break_pod(crashed("ContainerCannotRun", 128, "unable to set memory limit to 1"));
+
+    cluster.expect_outage("OutOfMemory", "128Mi");
+}

@@ -202,3 +202,14 @@ fn connection_names_what_blocks_it() {
     cluster.separation = Some(Separation { pod_network: "front".into(), service_network: "back".into() });
     expect(connect(&cluster, "shop", "80"), Failing, "DifferentNetworks", "in network back");
 }
+
+#[test]
+fn headless_service_is_reached_on_any_port_of_its_pods() {
+    let mut cluster = Cluster::site();
+    cluster.set("Service/web", "spec.clusterIP", json!("None"));
+    cluster.listeners = vec!["0.0.0.0:5432"];
+
+    assert_eq!(cluster.diagnose("Service/web").health, Healthy);
+    assert_eq!(connect(&cluster, "shop", "5432").health, Healthy);
+    expect(connect(&cluster, "shop", "80"), Failing, "PortNotListening", "listen on 5432");
+}

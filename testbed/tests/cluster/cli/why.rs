@@ -255,6 +255,8 @@ pub fn common_mistakes_are_explained(world: &World) {
 }
 
 fn commands_name_the_cause(world: &World) {
+    assert!(world.fails(0, &["skein", "why", "-n", "misspelled"]).contains("not found"));
+
     let run =
         |words: &str, code, text| expect_exit(world, 2, &format!("skein -n {NAMESPACE} {words}"), code, text);
 

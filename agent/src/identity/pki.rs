@@ -7,7 +7,7 @@ pub mod requests;
 use std::net::IpAddr;
 use std::time::Duration;
 
-pub use portable::certificates::{SERVER_NAME, is_cluster_authority};
+pub use portable::certificates::SERVER_NAME;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose,
     IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,

@@ -8,6 +8,7 @@ pub(crate) mod default_roles;
 pub(crate) mod escalation;
 pub(crate) mod keeper;
 pub(crate) mod oidc;
+pub(crate) mod password_hashes;
 pub(crate) mod policy;
 pub(crate) mod rotation;
 pub(crate) mod rules;

@@ -3,13 +3,12 @@
 //! Replacing the keys marks the configured password. The write that drops that password from the settings stores its
 //! hash in place of the mark, so that it is refused for good. The hash is salted and slow, like restic's own.
 
-use argon2::Argon2;
-use argon2::password_hash::{PasswordHasher, PasswordVerifier, phc};
 use raft_store::View;
 use serde_json::json;
 
 use super::BackupError;
 use super::settings::{SETTINGS, Settings};
+use crate::access::password_hashes;
 use crate::clock;
 use crate::keyring::data_keys::{EXPOSED_BACKUP_KEY, KeyAccess};
 use crate::store::{self, TransactionBuilder};
@@ -34,10 +33,7 @@ impl ExposedPasswords {
             && let Ok(settings) = Settings::from_view(view)
             && let Ok(repository) = settings.decrypt_repository(&*keyring.data_keys().await?)
         {
-            let hashing = clock::blocking(move || {
-                let hash = Argon2::default().hash_password(repository.credentials.password.as_bytes());
-                hash.map(|hash| hash.to_string())
-            });
+            let hashing = clock::blocking(move || password_hashes::hash(&repository.credentials.password));
             hashes.push(hashing.await.map_err(hashing_error)?.map_err(hashing_error)?);
         }
 
@@ -48,7 +44,8 @@ impl ExposedPasswords {
     pub async fn check(&self, password: &str) -> Result<(), BackupError> {
         let hashes = self.0.clone();
         let password = zeroize::Zeroizing::new(password.to_owned());
-        let search = clock::blocking(move || hashes.iter().any(|hash| is_hash_of(&password, hash)));
+        let search =
+            clock::blocking(move || hashes.iter().any(|hash| password_hashes::verify(&password, hash)));
 
         if search.await.map_err(hashing_error)? { Err(BackupError::Exposed) } else { Ok(()) }
     }
@@ -64,11 +61,6 @@ impl ExposedPasswords {
             .delete(EXPOSED_BACKUP_KEY)
             .put(HASHES_KEY, json!(self.0).to_string())
     }
-}
-
-fn is_hash_of(password: &str, hash: &str) -> bool {
-    let hash = phc::PasswordHash::new(hash);
-    hash.is_ok_and(|hash| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok())
 }
 
 fn hashing_error(error: impl std::fmt::Display) -> BackupError {

@@ -8,8 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use api::{Object, keys, typed};
-use argon2::Argon2;
-use argon2::password_hash::{PasswordHasher, PasswordVerifier, phc};
 use base64::Engine;
 use hyper::header::{AUTHORIZATION, HeaderMap};
 use parking_lot::Mutex;
@@ -18,6 +16,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::Semaphore;
 
 use super::User;
+use crate::access::password_hashes::{hash, verify};
 use crate::clock;
 use crate::store::read_object;
 
@@ -47,23 +46,12 @@ impl Default for Passwords {
     }
 }
 
-/// The hash to store for a password.
-pub fn hash(password: &str) -> Result<String, String> {
-    let hash = Argon2::default().hash_password(password.as_bytes());
-    hash.map(|hash| hash.to_string()).map_err(|error| error.to_string())
-}
-
 pub fn has_password(user: &Object) -> bool {
     !matches!(password_hash(user), "" | NO_PASSWORD)
 }
 
 fn password_hash(user: &Object) -> &str {
     user.text("/spec/passwordHash")
-}
-
-fn verify(password: &str, hash: &str) -> bool {
-    let hash = phc::PasswordHash::new(hash);
-    hash.is_ok_and(|hash| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok())
 }
 
 /// The name and password of a request. An empty name, which some clients send, counts as none.

@@ -12,11 +12,12 @@ use raft_store::View;
 use serde_json::{Value, json};
 
 use super::read_json;
+use crate::access::password_hashes::hash;
 use crate::clock;
 use crate::objects::{Freshness, Objects, write_error};
 use crate::server::User;
 use crate::server::http::{self, Reply};
-use crate::server::passwords::{NO_PASSWORD, hash, owns_repository, record_name};
+use crate::server::passwords::{NO_PASSWORD, owns_repository, record_name};
 use crate::store::{TransactionBuilder, decode_object};
 
 fn new_object(kind: &Kind, name: &str, spec: &Value) -> Object {

@@ -66,7 +66,7 @@ if /usr/local/bin/skein man /usr/local/share/man/man1 &>/dev/null; then
     echo 'source <(skein completion bash)' | install -D -m 0644 /dev/stdin /usr/local/share/bash-completion/completions/skein
 fi
 if [ -d /etc/NetworkManager/conf.d ] && [ ! -e /etc/NetworkManager/conf.d/skein.conf ]; then
-    printf '[device-skein]\nmatch-device=interface-name:skp*;interface-name:skx*\nmanaged=0\n' >/etc/NetworkManager/conf.d/skein.conf
+    printf '[device-skein]\nmatch-device=interface-name:skp*;interface-name:skx*;interface-name:skr-*\nmanaged=0\n' >/etc/NetworkManager/conf.d/skein.conf
     systemctl reload NetworkManager 2>/dev/null || true
 fi
 systemctl daemon-reload

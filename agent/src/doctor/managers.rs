@@ -21,13 +21,13 @@ const MANAGERS: [Manager; 2] = [
         name: "NetworkManager",
         directory: "NetworkManager/devices",
         managed: &["managed=true"],
-        command: r"printf '[device-skein]\nmatch-device=interface-name:skp*;interface-name:skx*\nmanaged=0\n' > /etc/NetworkManager/conf.d/skein.conf; systemctl restart NetworkManager",
+        command: r"printf '[device-skein]\nmatch-device=interface-name:skp*;interface-name:skx*;interface-name:skr-*\nmanaged=0\n' > /etc/NetworkManager/conf.d/skein.conf; systemctl restart NetworkManager",
     },
     Manager {
         name: "systemd-networkd",
         directory: "systemd/netif/links",
         managed: &["ADMIN_STATE=configuring", "ADMIN_STATE=configured", "ADMIN_STATE=failed"],
-        command: r"printf '[Match]\nName=skp* skx*\n[Link]\nUnmanaged=yes\n' > /etc/systemd/network/00-skein.network; networkctl reload",
+        command: r"printf '[Match]\nName=skp* skx* skr-*\n[Link]\nUnmanaged=yes\n' > /etc/systemd/network/00-skein.network; networkctl reload",
     },
 ];
 

@@ -9,6 +9,7 @@ mod output;
 mod allocator;
 mod client;
 mod commands;
+mod curl;
 mod platform;
 #[cfg(node)]
 mod sys;

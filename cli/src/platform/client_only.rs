@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, BufRead, Write};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{ExitCode, Stdio};
+use std::process::ExitCode;
 
 use api::skein_v1::Drill;
 use api::skein_v1::doctor::Finding;
@@ -69,14 +69,9 @@ pub fn unpack_context(file: File, directory: &Path) -> io::Result<bool> {
     archive::extract_if_archive(file, directory)
 }
 
-/// With curl, which knows this system's certificates and proxies.
 pub async fn download(url: &str, to: &mut File) -> io::Result<()> {
-    let mut curl = tokio::process::Command::new("curl");
-    curl.args(["--fail", "--silent", "--show-error", "--location", "--globoff", "--proto", "=http,https"]);
-    if url.starts_with("https:") {
-        curl.args(["--proto-redir", "=https"]);
-    }
-    curl.args(["--url", url]).stdin(Stdio::null()).stdout(to.try_clone()?).stderr(Stdio::piped());
+    let mut curl = tokio::process::Command::from(crate::curl::command(url));
+    curl.stdout(to.try_clone()?);
 
     let process = curl
         .kill_on_drop(true)

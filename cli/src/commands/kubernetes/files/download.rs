@@ -1,9 +1,7 @@
 //! Downloads the manifest that `-f URL` names.
-//!
-//! It runs curl, so the machine's proxy settings and certificate authorities apply, on every platform.
 
 use std::io::{ErrorKind, Read};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use crate::commands::CommandError;
 
@@ -19,7 +17,10 @@ pub fn fetch(url: &str) -> Result<(String, Vec<u8>), CommandError> {
     let name = without_credentials(url);
     let failure = |reason: &str| CommandError::Failed(format!("cannot download {name}: {reason}"));
 
-    let mut curl = command(url).spawn().map_err(|error| match error.kind() {
+    let mut command = crate::curl::command(url);
+    command.args(["--max-time", TIMEOUT_SECONDS]).stdout(Stdio::piped());
+
+    let mut curl = command.spawn().map_err(|error| match error.kind() {
         ErrorKind::NotFound => failure("curl is not installed; install it, or download the file first"),
         _ => failure(&format!("cannot start curl: {error}")),
     })?;
@@ -39,19 +40,6 @@ pub fn fetch(url: &str) -> Result<(String, Vec<u8>), CommandError> {
     }
 
     Ok((name, bytes))
-}
-
-fn command(url: &str) -> Command {
-    // A redirect must not leave TLS.
-    let protocols = if url.starts_with("https://") { "=https" } else { "=http,https" };
-
-    // `--disable` skips the user's .curlrc, which could change the output. It must come first.
-    let mut command = Command::new("curl");
-    command.args(["--disable", "--silent", "--show-error", "--fail", "--globoff", "--location"]);
-    command.args(["--proto-redir", protocols, "--max-time", TIMEOUT_SECONDS, "--url", url]);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-
-    command
 }
 
 /// Omits the login and the query, which may hold a token.

@@ -1,13 +1,19 @@
 //! Fuzz targets for PROXY protocol headers and HTTP framing: no input may cause a panic, and the result does not
 //! depend on how the input is split.
 
+mod routes;
+
 use api::manifest::fuzzing::Target;
 
 use crate::framing::{Framing, MAX_HEAD_BYTES};
 use crate::proxy_protocol::{Parsed, V2_SIGNATURE, parse};
 
-pub const TARGETS: &[Target] =
-    &[("proxy-protocol", header_seeds, check_header), ("http-framing", request_seeds, check_framing)];
+pub const TARGETS: &[Target] = &[
+    ("proxy-protocol", header_seeds, check_header),
+    ("http-framing", request_seeds, check_framing),
+    ("ingress-annotations", routes::annotation_seeds, routes::check_annotations),
+    ("gateway-rule", routes::rule_seeds, routes::check_rule),
+];
 
 fn request_seeds() -> Vec<Vec<u8>> {
     vec![

@@ -6,7 +6,7 @@
 mod filters;
 mod listeners;
 mod routes;
-mod rules;
+pub(crate) mod rules;
 pub mod status;
 
 use std::sync::Arc;

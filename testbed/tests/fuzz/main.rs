@@ -174,6 +174,8 @@ fuzz_tests! {
     image_layers_survive_mutation: "image-layer",
     dockerfiles_survive_mutation: "dockerfile",
     http_framing_survives_mutation: "http-framing",
+    ingress_annotations_survive_mutation: "ingress-annotations",
+    gateway_rules_survive_mutation: "gateway-rule",
     scenarios_survive_mutation: "scenario",
 }
 

@@ -25,6 +25,7 @@ use crate::keyring::seal::SealKey;
 use crate::keyring::trust::Trust;
 use crate::members::leader_requests;
 use crate::mesh::wire::{self, Response, RotationOrder};
+use crate::notifications::settings::{HEARTBEAT_KEY, Heartbeat, Receiver};
 use crate::objects::no_leader;
 use crate::server::http::{self, Reply};
 use crate::server::passwords::has_password;
@@ -106,12 +107,14 @@ fn predating(view: &View, revision: u64) -> Predating {
         entries.filter_map(read_object).filter(is_wanted).map(|object| qualified_name(&object)).collect()
     };
 
-    let mut old_credentials = credentials::live_credentials(view, clock::agreed().as_second());
-    old_credentials.retain(|credential| {
-        let entry = view.get(credentials::key(&credential.id).as_bytes());
-        entry.is_some_and(|entry| entry.create_revision().0 <= revision)
-    });
+    let is_old =
+        |key: &str| view.get(key.as_bytes()).is_some_and(|entry| entry.create_revision().0 <= revision);
 
+    let mut old_credentials = credentials::live_credentials(view, clock::agreed().as_second());
+    old_credentials.retain(|credential| is_old(&credentials::key(&credential.id)));
+
+    let receivers = Receiver::all(view).into_iter().map(|receiver| receiver.name);
+    let old_heartbeat = if is_old(HEARTBEAT_KEY) { Heartbeat::get(view) } else { None };
     let exposed_settings = if is_exposed(view) { Settings::from_view(view).ok() } else { None };
 
     Predating {
@@ -122,6 +125,8 @@ fn predating(view: &View, revision: u64) -> Predating {
         secrets: names(Secret::KIND, |secret| !holds_token(secret)),
         password_users: names(User::KIND, has_password),
         backup_repository: exposed_settings.map(|settings| settings.location),
+        notification_receivers: receivers.filter(|name| is_old(&Receiver::key(name))).collect(),
+        heartbeat: old_heartbeat.map(|heartbeat| heartbeat.origin),
     }
 }
 

@@ -324,6 +324,14 @@ fn print_exposed(predating: &Predating) {
         "The backup repository, whose password and credentials were readable; backups fail until you configure a new one",
         predating.backup_repository.as_slice(),
     );
+    print_list(
+        "Receivers of notifications whose URL and token were readable; revoke these, then remove each receiver and add it again",
+        &predating.notification_receivers,
+    );
+    print_list(
+        "The heartbeat, whose URL was readable; revoke it, then turn the heartbeat off and set a new one",
+        predating.heartbeat.as_slice(),
+    );
     print_pods(predating);
 
     println!(

@@ -80,4 +80,8 @@ pub struct Predating {
     pub password_users: Vec<String>,
     /// The location of the backup repository.
     pub backup_repository: Option<String>,
+    /// The receivers of notifications, whose URLs and tokens are credentials.
+    pub notification_receivers: Vec<String>,
+    /// The scheme and host of the heartbeat's URL.
+    pub heartbeat: Option<String>,
 }

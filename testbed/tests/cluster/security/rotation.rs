@@ -204,7 +204,13 @@ fn keys_rotate_and_a_stolen_leader_is_locked_out() {
     expect_exit(&world, here, &remove, 1, "nothing was changed");
     assert_eq!(status_of_kubeconfig(&world, here, "new"), 200);
 
+    let receiver = format!("http://{}:9", world.host(here).address());
+    expect_exit(&world, here, &format!("skein notifications add pager {receiver}/hidden"), 0, "");
+    expect_exit(&world, here, &format!("skein notifications heartbeat {receiver}/hidden"), 0, "");
+
     let output = expect_exit(&world, here, &format!("{remove} --yes"), 0, "default/password");
+    assert!(output.contains("pager") && output.contains(&receiver) && !output.contains("hidden"), "{output}");
+
     let (_, ring, cluster) = take_backup(&world, here);
     let (key, id) = seal_key(&world, stolen);
     assert!(ring.open(&cluster, id, &key).is_err() && ring.generation > old_generation);

@@ -154,7 +154,7 @@ parity-docker: ## Compare the Engine API's responses with those of Debian 13's D
 	@scripts/build.sh --workspace --bins
 	@$(ENV); PYTHONPATH=testbed/parity exec $(BUILT)/debug/testbed lend-engines setpriv --pdeathsig KILL .cache/python/bin/python -B -m engine $(ARGS)
 
-console-test: ## Test the web console in Chromium against a cluster (needs root; ARGS are passed to Playwright)
+console-test: ## Test the web console in Chromium against a cluster (needs root and micromamba; ARGS are passed to Playwright)
 	@$(SETUP_CLUSTER) console
 	@scripts/build.sh --workspace --bins
 	@exec scripts/console-test.sh $(ARGS)

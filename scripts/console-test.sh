@@ -4,6 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/env.sh
+PATH=$PWD/.cache/compose/bin:$PATH
 
 SKEIN_BINARIES=$(realpath "${CARGO_TARGET_DIR:-target}/debug")
 export SKEIN_BINARIES SKEIN_CLUSTER=$PWD/.cache/console/cluster

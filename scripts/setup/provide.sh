@@ -35,7 +35,7 @@ for purpose in "$@"; do
         lint | console) console_tools ;;&
         lint | parity* | programs) python_environment .cache/python testbed/parity/requirements.txt ;;&
         bench-api | parity) conda_forge apiserver "kubernetes-server=$APISERVER" "etcd=$APISERVER_ETCD" ;;&
-        bench-compose | programs | vm-replicated) conda_forge compose "docker-compose=$COMPOSE" "docker-cli=$DOCKER_CLI" ;;&
+        bench-compose | console | programs | vm-replicated) conda_forge compose "docker-compose=$COMPOSE" "docker-cli=$DOCKER_CLI" ;;&
         test)
             [ -n "${build:-}" ] || continue
             cargo_tool cargo-nextest "$NEXTEST" || say "cargo-nextest could not be built: tests will run by cargo test"

@@ -151,6 +151,7 @@ needs_of() {
             ;;
         console)
             needs_of_nodes
+            needs_of_conda_forge # Compose, for the page of stacks
             need_program chromium
             need_program restic # backups
             need "the DejaVu fonts" fonts-dejavu-core any_exists /usr/share/fonts/{,*/}*/DejaVuSans.ttf

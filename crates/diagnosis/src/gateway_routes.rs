@@ -1,13 +1,16 @@
 //! Follows an HTTPRoute or a GRPCRoute to its Gateways and Services. Its controller's verdict is in its status.
 
 use api::Object;
-use api::gateway::{self, ParentReference, Resource, Route};
+use api::gateway::{self, Grant, ParentReference, Resource, Route};
 use api::typed::{Condition, ConditionStatus, List, Read, Service};
 use serde_json::Value;
 
 use crate::finding::{Cause, Finding, link, missing_link, softened};
-use crate::paths::{self, Path};
+use crate::paths::{self, Action, Backend, Path};
 use crate::reader::{Reader, Unreadable, condition};
+use crate::services;
+
+const RULE_REMEDY: &str = "Correct the rule, or remove what is not supported";
 
 pub fn examine(reader: &Reader<'_>, resource: Resource, object: &Object) -> Finding {
     let Some(route) = Route::of(resource, object) else {
@@ -23,10 +26,15 @@ pub fn examine(reader: &Reader<'_>, resource: Resource, object: &Object) -> Find
     }
 
     let mut causes = softened(causes, is_attached);
-    causes.extend(statuses(object).iter().flat_map(rule_causes));
+    causes.extend(statuses(object).iter().filter(|status| !is_from_proxy(status)).flat_map(rule_causes));
 
-    let is_proxied = statuses(object).iter().any(|status| status["controllerName"] == gateway::CONTROLLER);
-    paths::examine(reader, &paths_of(&route), causes, is_proxied)
+    let is_proxied = statuses(object).iter().any(is_from_proxy);
+    let rules = Rules { reader, object, route: &route, is_proxied };
+    paths::examine(reader, &rules.paths(), causes, is_proxied)
+}
+
+fn is_from_proxy(status: &Value) -> bool {
+    status["controllerName"] == gateway::CONTROLLER
 }
 
 /// The route's status for each of its parents.
@@ -65,9 +73,17 @@ fn parent_cause(
             "RouteNotAccepted",
             &format!("Gateway {name} does not accept the route: {}", entry.message()),
         );
-        return Some(
-            cause.remedy("Compare the route's parentRefs and hostnames with the Gateway's listeners"),
-        );
+
+        match entry.reason() {
+            // The paths explain each rule that the built-in proxy drops.
+            "UnsupportedValue" if status.is_some_and(is_from_proxy) => {}
+            "UnsupportedValue" | "IncompatibleFilters" => return Some(cause.remedy(RULE_REMEDY)),
+            _ => {
+                return Some(
+                    cause.remedy("Compare the route's parentRefs and hostnames with the Gateway's listeners"),
+                );
+            }
+        }
     }
 
     let gateway = match reader.get(kind, namespace, name) {
@@ -119,7 +135,7 @@ fn unanswered(reader: &Reader<'_>, gateway: &Object) -> Cause {
     }
 }
 
-/// The problems of the rules that a controller has reported.
+/// The problems of the rules that another controller has reported.
 fn rule_causes(status: &Value) -> Vec<Cause> {
     let causes = conditions(status).filter_map(|entry| match (entry.type_(), entry.status()) {
         // Following the paths finds a missing Service or port, with more detail.
@@ -133,25 +149,126 @@ fn rule_causes(status: &Value) -> Vec<Cause> {
     causes.collect()
 }
 
-fn paths_of(route: &Route) -> Vec<Path<'_>> {
-    let host = route.hostnames.first().map_or("*", |hostname| hostname.as_str());
+/// The rules of one route.
+struct Rules<'a> {
+    reader: &'a Reader<'a>,
+    object: &'a Object,
+    route: &'a Route,
+    /// Another controller may support what the built-in proxy refuses.
+    is_proxied: bool,
+}
 
-    let mut paths = Vec::new();
-    for rule in &route.rules {
-        let path = rule["matches"][0]["path"]["value"].as_str().unwrap_or("/");
+impl<'a> Rules<'a> {
+    /// One path for each backend that gets requests, and one for each rule without such a backend.
+    fn paths(&self) -> Vec<Path<'a>> {
+        let mut paths = Vec::new();
+        for (index, error) in ingress::review::rule_errors(self.route).into_iter().enumerate() {
+            let rule = self.route.rules.get(index).unwrap_or(&Value::Null);
 
-        for backend in rule["backendRefs"].as_array().into_iter().flatten() {
-            let is_service = backend["kind"].as_str().is_none_or(|kind| kind == Service::KIND.kind);
-            if is_service && backend["weight"] != 0 {
-                paths.push(Path {
-                    route: format!("{host}{path}"),
-                    namespace: backend["namespace"].as_str().unwrap_or(&route.identity.namespace),
-                    service: backend["name"].as_str().unwrap_or(""),
-                    port: backend["port"].as_i64().unwrap_or(0).to_string(),
-                });
+            match error {
+                Some(error) if self.is_proxied => {
+                    let cause = Cause::failing("InvalidRoute", &format!("Rule {index} is dropped: {error}"));
+                    paths.push(self.path(rule, Err(cause.remedy(RULE_REMEDY))));
+                }
+                _ => paths.extend(self.rule_paths(index, rule)),
             }
+        }
+
+        paths
+    }
+
+    fn rule_paths(&self, index: usize, rule: &'a Value) -> Vec<Path<'a>> {
+        let has_filter = |name: &str| {
+            rule["filters"].as_array().into_iter().flatten().any(|filter| filter["type"] == name)
+        };
+        if has_filter("RequestRedirect") {
+            return vec![self.path(rule, Ok(Action::Redirect))];
+        }
+
+        let references = rule["backendRefs"].as_array().into_iter().flatten();
+        let weighted: Vec<&Value> = references.filter(|reference| reference["weight"] != 0).collect();
+
+        // An extension may respond by itself.
+        if weighted.is_empty() && !has_filter("ExtensionRef") {
+            let message =
+                format!("The requests of rule {index} fail: it has no backend with a weight above 0");
+            let cause = Cause::failing("NoBackend", &message)
+                .remedy("Add a backend to its backendRefs, or raise a weight");
+            return vec![self.path(rule, Err(cause))];
+        }
+
+        weighted.into_iter().filter_map(|reference| self.backend_path(rule, reference)).collect()
+    }
+
+    /// `None` for a kind of backend that only another controller knows.
+    fn backend_path(&self, rule: &Value, reference: &'a Value) -> Option<Path<'a>> {
+        let is_service = reference["kind"].as_str().is_none_or(|kind| kind == Service::KIND.kind)
+            && reference["group"].as_str().is_none_or(str::is_empty);
+        let backend = Backend {
+            namespace: reference["namespace"].as_str().unwrap_or(self.object.namespace()),
+            service: reference["name"].as_str().unwrap_or(""),
+            port: reference["port"].as_i64().unwrap_or(0).to_string(),
+        };
+
+        if self.is_proxied
+            && let Some(cause) = self.refusal(&backend, is_service)
+        {
+            return Some(self.path(rule, Err(cause)));
+        }
+
+        is_service.then(|| self.path(rule, Ok(Action::Forward(backend))))
+    }
+
+    /// Why the built-in proxy does not use a backend.
+    fn refusal(&self, backend: &Backend<'_>, is_service: bool) -> Option<Cause> {
+        let namespace = backend.namespace;
+        let name = backend.service;
+
+        if !is_service {
+            let message = format!("The backend {name} is not a Service");
+            Some(Cause::failing("InvalidKind", &message).remedy("Name a Service in backendRefs"))
+        } else if self.lacks_grant(namespace, name) {
+            let message = format!("No ReferenceGrant lets the route use Service {namespace}/{name}");
+            let remedy = format!(
+                "Create one in namespace {namespace}, from the {}s of namespace {} to Service {name}",
+                self.route.resource.kind().kind,
+                self.object.namespace()
+            );
+            Some(Cause::failing("RefNotPermitted", &message).remedy(&remedy))
+        } else if services::is_alias(self.reader, namespace, name) {
+            let message = format!("Service {name} has an external name, which a route cannot use");
+            Some(Cause::failing("InvalidKind", &message).remedy("Give it an EndpointSlice instead"))
+        } else {
+            None
         }
     }
 
-    paths
+    fn lacks_grant(&self, namespace: &str, service: &str) -> bool {
+        let own_namespace = self.object.namespace();
+        if namespace == own_namespace {
+            return false;
+        }
+
+        if let Some(objects) = self.reader.list(Resource::Grant.kind(), namespace) {
+            let mut grants = objects.iter().filter_map(Grant::of);
+            return !grants
+                .any(|grant| grant.allows(self.route.resource, own_namespace, Service::KIND, service));
+        }
+
+        // The status names only the first backend that is refused.
+        let title = format!("Service {namespace}/{service} ");
+        let mut entries = statuses(self.object).iter().flat_map(conditions);
+        entries.any(|entry| entry.reason() == "RefNotPermitted" && entry.message().starts_with(&title))
+    }
+
+    fn path(&self, rule: &Value, action: Result<Action<'a>, Cause>) -> Path<'a> {
+        let host = self.route.hostnames.first().map_or("*", |hostname| hostname.as_str());
+        let path = rule["matches"][0]["path"]["value"].as_str().unwrap_or("/");
+        let route = format!("{host}{path}");
+
+        match action {
+            Ok(action) => Path { route, action, obstacles: Vec::new() },
+            Err(cause) => Path { route, action: Action::Fail, obstacles: vec![cause] },
+        }
+    }
 }

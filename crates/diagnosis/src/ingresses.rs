@@ -1,6 +1,9 @@
 //! Finds whether an Ingress is served, and what the proxy makes of its rules.
 
+mod login;
+
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use api::ingress::{self as rules, NGINX_PREFIX};
 use api::typed::{Ingress, IngressBackend, IngressClass, Node, Secret};
@@ -12,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::finding::{Cause, Finding, missing_link};
 use crate::nodes;
-use crate::paths::{self, Path};
+use crate::paths::{self, Action, Backend, Path};
 use crate::reader::Reader;
 
 /// How long a controller may take to serve a new Ingress.
@@ -26,7 +29,7 @@ pub fn examine(reader: &Reader<'_>, ingress: &Object) -> Finding {
         Vec::from_iter(unserved_cause(reader, ingress))
     };
 
-    paths::examine(reader, &paths_of(ingress), causes, is_proxied)
+    paths::examine(reader, &paths_of(reader, ingress), causes, is_proxied)
 }
 
 /// The controller's mark tells this also to a caller who may not read IngressClasses.
@@ -34,24 +37,47 @@ fn is_proxied(ingress: &Object) -> bool {
     ingress.annotation(SERVED).is_some()
 }
 
-fn paths_of(ingress: &Object) -> Vec<Path<'_>> {
+fn paths_of<'a>(reader: &Reader<'_>, ingress: &'a Object) -> Vec<Path<'a>> {
     let spec = Ingress::of(ingress).spec();
-    let mut backends: Vec<(String, IngressBackend<'_>)> = Vec::new();
+    let compiled = is_proxied(ingress).then(|| compiled(reader, ingress));
+    let login_causes = |host: &str| match &compiled {
+        Some(compiled) => login::causes(reader, ingress, &compiled.routes, host),
+        None => Vec::new(),
+    };
 
+    let mut paths = Vec::new();
     for rule in spec.rules() {
         let host = if rule.host().is_empty() { "*" } else { rule.host() };
-        backends.extend(rule.http().paths().map(|path| (format!("{host}{}", path.path()), path.backend())));
+        let obstacles = login_causes(rule.host());
+
+        for path in rule.http().paths() {
+            let Some(action) = action(ingress, path.backend()) else { continue };
+            paths.push(Path {
+                route: format!("{host}{}", path.path()),
+                action,
+                obstacles: obstacles.clone(),
+            });
+        }
     }
-    backends.push(("(default)".into(), spec.default_backend()));
 
-    let services = backends.into_iter().filter(|(_, backend)| backend.service().exists());
-    let paths = services.map(|(route, backend)| {
-        let port = backend.service().port();
-        let port = if port.name().is_empty() { port.number().to_string() } else { port.name().into() };
-        Path { route, namespace: ingress.namespace(), service: backend.service().name(), port }
-    });
+    if let Some(action) = action(ingress, spec.default_backend()) {
+        let host = rules::hosts(ingress).next().unwrap_or("");
+        paths.push(Path { route: "(default)".into(), action, obstacles: login_causes(host) });
+    }
 
-    paths.collect()
+    paths
+}
+
+/// `None` unless the backend is a Service.
+fn action<'a>(ingress: &'a Object, backend: IngressBackend<'a>) -> Option<Action<'a>> {
+    let service = backend.service();
+    if !service.exists() {
+        return None;
+    }
+
+    let port = service.port();
+    let port = if port.name().is_empty() { port.number().to_string() } else { port.name().into() };
+    Some(Action::Forward(Backend { namespace: ingress.namespace(), service: service.name(), port }))
 }
 
 /// Why the proxy does not serve an Ingress. `None` if another controller may.
@@ -112,17 +138,28 @@ fn unserved_by_events(reader: &Reader<'_>, ingress: &Object) -> Option<Cause> {
     })
 }
 
-/// The messages of the proxy's compiler, by the name of the Ingress.
-struct RuleProblems(BTreeMap<String, Vec<String>>);
+/// The output of the proxy's compiler.
+struct Compiled {
+    routes: Routes,
+    /// By the name of the Ingress.
+    problems: BTreeMap<String, Vec<String>>,
+}
+
+/// The Ingresses of its namespace, or this one alone if the caller may not list them.
+fn compiled(reader: &Reader<'_>, ingress: &Object) -> Rc<Compiled> {
+    let namespace = ingress.namespace();
+
+    match reader.list(Ingress::KIND, namespace) {
+        Some(all) => reader.memo(namespace.into(), || compile(reader, &all)),
+        None => Rc::new(compile(reader, std::slice::from_ref(ingress))),
+    }
+}
 
 fn rule_causes(reader: &Reader<'_>, ingress: &Object) -> Vec<Cause> {
-    let namespace = ingress.namespace();
-    let problems = match reader.list(Ingress::KIND, namespace) {
-        Some(all) => {
-            let compiled = reader.memo(namespace.into(), || compile(reader, &all));
-            compiled.0.get(ingress.name()).cloned().unwrap_or_default()
-        }
-        None => ingress::ingresses::problems_of(ingress.clone()),
+    let problems = if reader.may_list(Ingress::KIND, ingress.namespace()) {
+        compiled(reader, ingress).problems.get(ingress.name()).cloned().unwrap_or_default()
+    } else {
+        ingress::ingresses::problems_of(ingress.clone())
     };
 
     let causes = problems.iter().map(|problem| {
@@ -135,7 +172,7 @@ fn rule_causes(reader: &Reader<'_>, ingress: &Object) -> Vec<Cause> {
 }
 
 /// Compiles the Ingresses of one namespace as the proxy does, but with a placeholder for each Secret and ConfigMap.
-fn compile(reader: &Reader<'_>, ingresses: &[Object]) -> RuleProblems {
+fn compile(reader: &Reader<'_>, ingresses: &[Object]) -> Compiled {
     let mut served: Vec<Object> = ingresses.iter().filter(|ingress| is_proxied(ingress)).cloned().collect();
     served.sort_by_cached_key(|ingress| {
         (
@@ -163,7 +200,7 @@ fn compile(reader: &Reader<'_>, ingresses: &[Object]) -> RuleProblems {
             .insert(ingress.name().to_string(), ingress::ingresses::add(&mut routes, &ingress, &mut lookup));
     }
 
-    RuleProblems(problems)
+    Compiled { routes, problems }
 }
 
 fn certificate_causes(reader: &Reader<'_>, ingress: &Object) -> Vec<Cause> {

@@ -4,7 +4,7 @@ use api::Object;
 use api::skein_v1::{BackendState, Health};
 use api::typed::{NetworkPolicy, Pod, Protocol, Service};
 
-use crate::finding::{Cause, Finding, link, listed, named_link, softened};
+use crate::finding::{Cause, Finding, link, listed, named_link, softened, worst};
 use crate::pods;
 use crate::reader::Reader;
 use crate::services::{self, PortState};
@@ -13,6 +13,19 @@ use crate::source::{Direction, Peer, Port};
 pub struct Path<'a> {
     /// Its host and path.
     pub route: String,
+    pub action: Action<'a>,
+    /// What keeps its requests from getting as far as the action.
+    pub obstacles: Vec<Cause>,
+}
+
+pub enum Action<'a> {
+    Forward(Backend<'a>),
+    Redirect,
+    /// The path's obstacles say why.
+    Fail,
+}
+
+pub struct Backend<'a> {
     pub namespace: &'a str,
     pub service: &'a str,
     /// A name or a number.
@@ -58,12 +71,37 @@ struct Outcome {
 }
 
 fn follow(reader: &Reader<'_>, path: &Path<'_>, is_proxied: bool) -> Outcome {
-    let outcome = |state: &PortState, causes: Vec<Cause>, works| {
-        let backend = state.backend(path.route.clone(), format!("{}:{}", path.service, path.port), &causes);
-        Outcome { backend, causes, works }
+    let without_backend = |target: &str, works| Outcome {
+        backend: BackendState { target: target.into(), ..BackendState::default() },
+        causes: Vec::new(),
+        works,
+    };
+    let outcome = match &path.action {
+        Action::Forward(backend) => follow_backend(reader, backend, is_proxied),
+        Action::Redirect => without_backend("(redirect)", true),
+        Action::Fail => without_backend("(none)", false),
     };
 
-    let service = match services::find(reader, path.namespace, path.service) {
+    let causes = [path.obstacles.clone(), outcome.causes].concat();
+    let problem = worst(&causes).map_or("", Cause::message).to_string();
+    let backend = BackendState { route: path.route.clone(), problem, ..outcome.backend };
+
+    Outcome { backend, causes, works: outcome.works && path.obstacles.is_empty() }
+}
+
+/// Why the proxy gets no response from a backend. Empty if the backend works, at least in part.
+pub fn outage(reader: &Reader<'_>, backend: &Backend<'_>) -> Vec<Cause> {
+    let outcome = follow_backend(reader, backend, true);
+    if outcome.works { Vec::new() } else { outcome.causes }
+}
+
+fn follow_backend(reader: &Reader<'_>, backend: &Backend<'_>, is_proxied: bool) -> Outcome {
+    let outcome = |state: &PortState, causes: Vec<Cause>, works| {
+        let target = format!("{}:{}", backend.service, backend.port);
+        Outcome { backend: state.backend(String::new(), target, &causes), causes, works }
+    };
+
+    let service = match services::find(reader, backend.namespace, backend.service) {
         Ok(service) => service,
         Err(cause) => return outcome(&PortState::default(), vec![*cause], false),
     };
@@ -71,9 +109,9 @@ fn follow(reader: &Reader<'_>, path: &Path<'_>, is_proxied: bool) -> Outcome {
         return outcome(&PortState::default(), Vec::new(), true);
     }
 
-    let mut ports = services::ports_named(&service, &path.port).into_iter();
+    let mut ports = services::ports_named(&service, &backend.port).into_iter();
     let Some(port) = ports.find(|port| port.protocol() != Protocol::UDP) else {
-        return outcome(&PortState::default(), vec![services::missing_port(&service, &path.port)], false);
+        return outcome(&PortState::default(), vec![services::missing_port(&service, &backend.port)], false);
     };
 
     let state = services::port_state(reader, &service, port);

@@ -86,7 +86,7 @@ impl<'a> Reader<'a> {
         self.may_list(kind, namespace) || self.source.allows("get", kind, scope(kind, namespace), name)
     }
 
-    fn may_list(&self, kind: &Kind, namespace: &str) -> bool {
+    pub fn may_list(&self, kind: &Kind, namespace: &str) -> bool {
         let namespace = scope(kind, namespace);
         *self.memo(keys::prefix(kind, Some(namespace)), || self.source.allows("list", kind, namespace, ""))
     }

@@ -147,6 +147,12 @@ pub fn find(reader: &Reader<'_>, namespace: &str, name: &str) -> Result<Rc<Objec
     Err(Box::new(cause))
 }
 
+/// Whether the caller can know that a Service has an external name.
+pub fn is_alias(reader: &Reader<'_>, namespace: &str, name: &str) -> bool {
+    let service = reader.get(Service::KIND, namespace, name);
+    service.is_ok_and(|service| !Service::of(&service).spec().external_name().is_empty())
+}
+
 /// The ports of a Service that have this name or number.
 pub fn ports_named<'a>(service: &'a Object, wanted: &str) -> Vec<ServicePort<'a>> {
     let is_wanted =

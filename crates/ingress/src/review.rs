@@ -1,14 +1,16 @@
-//! Finds routes that are valid by themselves, but that together do not do what their authors expect.
+//! Finds routes that are valid by themselves, but that together do not do what their authors expect. Also tells a
+//! diagnosis what the proxy makes of an `auth-url` or a rule.
 
 use std::sync::Arc;
 
 use api::gateway::is_standard_port;
 use hyper::Request;
 
-use crate::auth::AuthTarget;
+use crate::auth::{AuthServer, AuthTarget};
 use crate::filters::Scheme;
 use crate::matching::{PathKind, RequestKey};
-use crate::routes::{Route, Routes, Scope};
+use crate::routes::{Backend, Route, Routes, Scope, ServicePort};
+use crate::target::HostKeys;
 
 /// A warning for the object that defines a route.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,6 +104,68 @@ fn auth_loop(routes: &Routes, host: &str, protected: &Route) -> Option<Finding> 
         scheme.as_str()
     );
     Some(Finding::new(protected, "Invalid", message))
+}
+
+/// Where an `auth-url` leads.
+pub enum AuthDestination {
+    Server(AuthServer),
+    /// The backend of one of the proxy's own routes.
+    Backend(ServicePort),
+    /// A route that needs authentication itself.
+    Loop {
+        url: String,
+    },
+    /// No route, or an invalid one.
+    Unserved {
+        url: String,
+    },
+}
+
+/// Follows the `auth-url` of the Ingress `NAMESPACE/NAME` for the host of one of its rules. `None` if it has none.
+pub fn auth_destination(routes: &Routes, owner: &str, rule_host: &str) -> Option<AuthDestination> {
+    let key = rule_host.trim_start_matches('*');
+    let host_routes = routes.by_host.get(key).into_iter().flatten().chain(routes.defaults.get(key));
+    let mut own_routes = host_routes.filter(|route| &*route.owner == owner);
+    let auth = own_routes.find_map(|route| route.handler.as_ref().ok()?.settings.auth.as_ref())?;
+
+    let (host, scheme) = match &auth.target {
+        AuthTarget::Server { server, .. } => return Some(AuthDestination::Server(server.clone())),
+        AuthTarget::Proxy { host: Some(host), scheme } => (host.to_str().ok()?.split(':').next()?, scheme),
+        AuthTarget::Proxy { host: None, scheme } => (rule_host, scheme),
+    };
+    let host = host.trim_end_matches('.').to_ascii_lowercase();
+    let scheme = scheme.unwrap_or(Scheme::Https);
+    let path = auth.path_and_query.literal_start().split('?').next()?;
+    let url =
+        format!("{}://{}{path}", scheme.as_str(), if host.is_empty() { "$host" } else { host.as_str() });
+
+    let (head, ()) = Request::new(()).into_parts();
+    let request = RequestKey { host: &host, port: scheme.default_port(), path, head: &head };
+    let Some(Ok(handler)) = ingress_route_for(routes, &request).map(|route| &route.handler) else {
+        return Some(AuthDestination::Unserved { url });
+    };
+    if handler.settings.auth.is_some() {
+        return Some(AuthDestination::Loop { url });
+    }
+
+    let backend = handler.split.backends().next()?;
+    match &routes.backends[backend.0] {
+        Backend::Service(port) => Some(AuthDestination::Backend(port.clone())),
+        Backend::Auth(_) => None,
+    }
+}
+
+/// Tries the hosts of Ingresses in the proxy's order.
+fn ingress_route_for<'a>(routes: &'a Routes, request: &RequestKey<'_>) -> Option<&'a Route> {
+    let keys = [HostKeys(request.host).exact(), HostKeys(request.host).wildcard(), Some(HostKeys::ALL)];
+    let route = keys.into_iter().flatten().find_map(|key| routes.route_for(key, request));
+
+    route.or_else(|| keys.into_iter().flatten().find_map(|key| routes.default_for(key, request)))
+}
+
+/// For each rule of a Gateway's route, the reason if the proxy drops it. A route without rules has one by default.
+pub fn rule_errors(route: &api::gateway::Route) -> Vec<Option<String>> {
+    crate::gateway::rules::compile(route).into_iter().map(|rule| rule.settings.err()).collect()
 }
 
 fn describe(host: &str, route: &Route) -> String {

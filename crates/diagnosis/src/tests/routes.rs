@@ -1,8 +1,8 @@
 //! Mistakes in Services, Ingresses and routes, and connections that are blocked.
 
 use api::skein_v1::Diagnosis;
-use api::skein_v1::Health::{Degraded, Failing, Healthy, Progressing};
-use serde_json::json;
+use api::skein_v1::Health::{Degraded, Failing, Healthy, Progressing, Unknown};
+use serde_json::{Value, json};
 
 use super::fixture::{Cluster, JUST_NOW, NOW, chain, condition, expect};
 use crate::{Destination, Direction, Peer, Separation};
@@ -212,4 +212,109 @@ fn headless_service_is_reached_on_any_port_of_its_pods() {
     assert_eq!(cluster.diagnose("Service/web").health, Healthy);
     assert_eq!(connect(&cluster, "shop", "5432").health, Healthy);
     expect(connect(&cluster, "shop", "80"), Failing, "PortNotListening", "listen on 5432");
+}
+
+fn with_auth_url(url: &str) -> Cluster {
+    let mut cluster = Cluster::site();
+    cluster.object("Ingress/web").set_annotation("nginx.ingress.kubernetes.io/auth-url", url);
+    cluster
+}
+
+#[test]
+fn auth_url_leads_to_its_service() {
+    with_auth_url("http://web:81/").expect("Ingress/web", Failing, "MissingServicePort", "returns 500");
+    assert_eq!(with_auth_url("http://web/").diagnose("Ingress/web").health, Healthy);
+
+    let mut cluster = with_auth_url("http://login/");
+    cluster.expect("Ingress/web", Failing, "MissingService", "Service login");
+
+    cluster.add("Service/login", json!({"spec": {"selector": {"app": "login"}, "ports": [{"port": 80}]}}));
+    let cause = cluster.expect("Ingress/web", Failing, "SelectorMatchesNoPods", "auth-url");
+    assert_eq!(chain(&cause), "Ingress/web Service/login");
+    assert_eq!(cluster.diagnose("Ingress/web").summary, "0 of 1 paths work");
+}
+
+#[test]
+fn auth_url_on_the_own_host_follows_the_proxys_routes() {
+    let mut cluster = with_auth_url("https://$host/oauth2/auth");
+    cluster.expect("Ingress/web", Failing, "UnusableAuthUrl", "Serve https://web.test/oauth2/auth with");
+
+    cluster.warn("Ingress/web", "SharedHost", "Host web.test is also used by Ingress sso/login");
+    cluster.expect("Ingress/web", Unknown, "AuthUrlNotChecked", "");
+
+    cluster.add("Ingress/login", Cluster::site().object("Ingress/web").0.clone());
+    cluster.set("Ingress/login", "spec.rules.0.http.paths.0.path", json!("/oauth2"));
+    assert_eq!(cluster.diagnose("Ingress/web").health, Healthy);
+
+    cluster.set("Ingress/login", &format!("{BACKEND}.name"), json!("login"));
+    cluster.expect("Ingress/web", Failing, "MissingService", "auth-url");
+}
+
+#[test]
+fn event_about_an_auth_server_counts_only_if_the_server_is_hidden() {
+    let event = |service: &str| {
+        format!(
+            "The Ingress returns 500, because its auth-url is unusable: Service {service} has no ready pod"
+        )
+    };
+
+    let mut cluster = with_auth_url("http://login.sso.svc/");
+    cluster.may_read = |_, namespace| namespace == "shop";
+    cluster.expect("Ingress/web", Unknown, "Forbidden", "Service login in namespace sso");
+
+    cluster.warn("Ingress/web", "NoBackend", &event("sso/login"));
+    cluster.expect("Ingress/web", Failing, "UnusableAuthUrl", "no ready pod");
+
+    let mut recovered = with_auth_url("http://web/");
+    recovered.warn("Ingress/web", "NoBackend", &event("shop/web"));
+    assert_eq!(recovered.diagnose("Ingress/web").health, Healthy);
+}
+
+fn with_route(rules: Value, conditions: Value) -> Cluster {
+    let parent = json!({"name": "main"});
+    let spec = json!({"parentRefs": [parent], "rules": rules});
+    let status =
+        json!({"parentRef": parent, "controllerName": api::gateway::CONTROLLER, "conditions": conditions});
+
+    let mut cluster = Cluster::site();
+    cluster.add("Gateway/main", json!({}));
+    cluster.add("HTTPRoute/web", json!({"spec": spec, "status": {"parents": [status]}}));
+    cluster
+}
+
+#[test]
+fn every_rule_of_a_route_counts() {
+    let good = json!({"backendRefs": [{"name": "web", "port": 80}]});
+    let weightless = json!({"backendRefs": [{"name": "web", "port": 80, "weight": 0}]});
+    let mirror = json!({"filters": [{"type": "RequestMirror"}]});
+    let redirect = json!({"filters": [{"type": "RequestRedirect"}]});
+
+    for (rules, health, summary) in [
+        (json!([]), Failing, "0 of 1 paths work"),
+        (json!([weightless]), Failing, "0 of 1 paths work"),
+        (json!([good, mirror]), Degraded, "1 of 2 paths work"),
+        (json!([redirect]), Healthy, "1 of 1 paths work"),
+    ] {
+        let diagnosis = with_route(rules, json!([])).diagnose("HTTPRoute/web");
+        assert_eq!((diagnosis.health, diagnosis.summary.as_str()), (health, summary));
+    }
+
+    let rejection = condition("Accepted", "False", "UnsupportedValue", "Dropped Rule 0");
+    let cluster = with_route(json!([mirror]), json!([rejection]));
+    cluster.expect("HTTPRoute/web", Failing, "InvalidRoute", "remove what is not supported");
+}
+
+#[test]
+fn backend_without_a_reference_grant_fails() {
+    let rules = json!([{"backendRefs": [{"name": "web", "namespace": "bank", "port": 80}]}]);
+    let refusal =
+        condition("ResolvedRefs", "False", "RefNotPermitted", "Service bank/web needs a ReferenceGrant");
+    let mut cluster = with_route(rules, json!([refusal]));
+    cluster.expect("HTTPRoute/web", Failing, "RefNotPermitted", "Create one in namespace bank");
+
+    let as_administrator = cluster.diagnose("HTTPRoute/web");
+    assert_eq!(as_administrator.summary, "0 of 1 paths work");
+
+    cluster.may_read = |_, namespace| namespace == "shop";
+    assert_eq!(cluster.diagnose("HTTPRoute/web"), as_administrator);
 }

@@ -105,7 +105,7 @@ fn service_causes(reader: &Reader<'_>, pod: &Object, service: &Object, wanted_po
         Some(cause) => vec![cause],
         None => policy_blockages(reader, pod, service, port, &state),
     };
-    causes.extend(state.causes.iter().cloned());
+    causes.extend(state.causes.iter().filter(|cause| state.affects_connections(cause)).cloned());
 
     Finding::new(state.summary(), causes).traced(Service::KIND, service)
 }

@@ -92,6 +92,12 @@ impl Cause {
         &self.0.message
     }
 
+    /// The name of the first pod in its chain.
+    pub fn pod(&self) -> Option<&str> {
+        let link = self.0.chain.iter().find(|link| link.object.kind == Pod::KIND.kind)?;
+        Some(&link.object.name)
+    }
+
     /// Whether the two differ at most in their pod, and in what follows it.
     fn is_like(&self, other: &Cause) -> bool {
         self.0.reason == other.0.reason

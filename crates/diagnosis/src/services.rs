@@ -60,6 +60,12 @@ impl PortState {
         Finding::new(self.summary(), self.causes.clone()).traced(Service::KIND, service)
     }
 
+    /// Whether a cause can make a connection fail. While there are ready endpoints, other pods get no connections.
+    pub fn affects_connections(&self, cause: &Cause) -> bool {
+        self.ready.is_empty()
+            || cause.pod().is_none_or(|pod| self.ready.iter().any(|target| target.pod == pod))
+    }
+
     pub fn backend(&self, route: String, target: String, causes: &[Cause]) -> BackendState {
         let shown = self.ready.iter().take(MAX_SHOWN_ENDPOINTS);
         BackendState {
@@ -284,12 +290,15 @@ impl Backing<'_> {
             return self.causes_without_pods(index, selector);
         }
 
-        let mut causes = pods::causes_of_all(self.reader, self.service.namespace(), selected.iter().copied());
+        // An undefined port comes first, because it remains when the pods recover.
+        let mut causes = Vec::new();
         if self.ready.len() < selected.len() {
             causes.extend(
                 self.samples(selected.iter().copied()).iter().filter_map(|pod| self.undefined_port(pod)),
             );
         }
+        causes.extend(pods::causes_of_all(self.reader, self.service.namespace(), selected.iter().copied()));
+
         if self.ready.is_empty() && causes.is_empty() {
             causes.push(Cause::progressing(
                 "EndpointsPending",

@@ -4,7 +4,7 @@ use api::skein_v1::Diagnosis;
 use api::skein_v1::Health::{Degraded, Failing, Healthy, Progressing, Unknown};
 use serde_json::{Value, json};
 
-use super::fixture::{Cluster, JUST_NOW, NOW, chain, condition, expect};
+use super::fixture::{Cluster, JUST_NOW, NOW, chain, condition, expect, waiting};
 use crate::{Destination, Direction, Peer, Separation};
 
 const BACKEND: &str = "spec.rules.0.http.paths.0.backend.service";
@@ -317,4 +317,19 @@ fn backend_without_a_reference_grant_fails() {
 
     cluster.may_read = |_, namespace| namespace == "shop";
     assert_eq!(cluster.diagnose("HTTPRoute/web"), as_administrator);
+}
+
+#[test]
+fn stuck_rollout_is_not_blamed_for_a_connection() {
+    let mut broken = Cluster::site();
+    broken.break_pod(waiting("ErrImagePull", "not found"));
+
+    let mut cluster = Cluster::site();
+    cluster.add("Pod/web-2", broken.object("Pod/web-1").0.clone());
+    cluster.expect("Service/web", Degraded, "ImageUnavailable", "");
+    assert_eq!(connect(&cluster, "shop", "80").health, Healthy);
+
+    cluster.remove("EndpointSlice/web-x");
+    cluster.set("Service/web", "spec.ports.0.targetPort", json!("http"));
+    expect(connect(&cluster, "shop", "80"), Failing, "UndefinedTargetPort", "named http");
 }

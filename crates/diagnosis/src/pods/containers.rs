@@ -161,7 +161,10 @@ impl Subject<'_> {
         let prefix = format!("{probe} probe failed:");
         let events = self.reader.events(self.pod);
         let mut failures = events.iter().filter(|event| event.reason == "Unhealthy" && event.time >= since);
-        let detail = failures.find_map(|event| event.message.strip_prefix(&prefix))?.trim();
+        let detail = failures.find_map(|event| event.message.strip_prefix(&prefix))?;
+
+        // A command that printed nothing leaves a colon at the end.
+        let detail = detail.trim().trim_end_matches(':');
 
         // Without its address, the message is the same for all replicas.
         let detail = match Pod::of(self.pod).status().pod_ip() {
@@ -177,6 +180,12 @@ impl Subject<'_> {
             return Some(if self.status.ready() { cause.at_most_degraded() } else { cause });
         }
 
+        if self.is_retrying_startup()
+            && let Some(cause) = self.probe_kill(self.status.last_state().terminated())
+        {
+            return Some(cause);
+        }
+
         if self.is_init && !self.is_sidecar() {
             let cause = Cause::progressing("Initializing", &format!("{} has not finished yet", self.title()));
             return Some(
@@ -190,15 +199,46 @@ impl Subject<'_> {
         self.unready_cause(started)
     }
 
+    /// Without those that a user asked for.
+    fn restarts(&self) -> i64 {
+        self.status.restart_count() - i64::from(current_run(self.pod))
+    }
+
+    /// Whether it waits for its startup probe again, after a run that the probe may have ended.
+    fn is_retrying_startup(&self) -> bool {
+        let has_started = self.status.ready() || self.status.started() == Some(true);
+        if has_started || self.restarts() < 1 || !self.spec.startup_probe().exists() {
+            return false;
+        }
+
+        let exit = self.status.last_state().terminated();
+        let run = exit.started_at().timestamp().zip(exit.finished_at().timestamp());
+        let was_short = run
+            .is_some_and(|(start, end)| end.duration_since(start).as_secs() <= self.startup_limit_seconds());
+
+        was_short && !matches!(exit.reason(), "ShimLost" | "OOMKilled")
+    }
+
+    /// A run that lasted longer has passed its startup probe.
+    fn startup_limit_seconds(&self) -> i64 {
+        let probe = self.spec.startup_probe();
+        let attempt_seconds = probe.period_seconds().unwrap_or(10) + probe.timeout_seconds().max(1);
+        let attempts_seconds = attempt_seconds.saturating_mul(probe.failure_threshold().unwrap_or(3));
+        let grace_seconds = Pod::of(self.pod).spec().termination_grace_period_seconds().unwrap_or(30);
+
+        attempts_seconds
+            .saturating_add(grace_seconds)
+            .saturating_add(probe.initial_delay_seconds() + STABLE_AFTER_SECONDS)
+    }
+
     fn is_between_crashes(&self) -> bool {
         let exit = self.status.last_state().terminated();
-        let restarts = self.status.restart_count() - i64::from(current_run(self.pod));
         let finished = exit.finished_at().timestamp();
 
         let run = exit.started_at().timestamp().zip(finished).map(|(start, end)| end.duration_since(start));
         let was_short = run.is_some_and(|run| run.as_secs() < STABLE_AFTER_SECONDS);
 
-        restarts >= 2
+        self.restarts() >= 2
             && was_short
             && exit.reason() != "ShimLost"
             && self.reader.is_within(STABLE_AFTER_SECONDS, finished)

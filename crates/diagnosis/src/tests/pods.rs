@@ -339,3 +339,22 @@ fn memory_limit_in_millibytes_is_not_blamed_on_the_command() {
 
     cluster.expect_outage("OutOfMemory", "128Mi");
 }
+
+#[test]
+fn container_that_its_startup_probe_restarted_stays_failing() {
+    let mut cluster = Cluster::site();
+    cluster.set("Pod/web-1", "spec.containers.0.startupProbe", json!({"exec": {"command": ["false"]}}));
+    cluster.warn("Pod/web-1", "Unhealthy", "Startup probe failed: the command exited with code 1: ");
+
+    let mut status = running(JUST_NOW);
+    status["started"] = json!(false);
+    status["restartCount"] = json!(1);
+    status["lastState"] = crashed("Error", 137, "")["lastState"].clone();
+    cluster.break_pod(status.clone());
+    cluster.expect_outage("StartupProbeFails", "with code 1.");
+
+    // So long a run had passed the probe.
+    status["lastState"]["terminated"]["startedAt"] = json!(AN_HOUR_AGO);
+    cluster.break_pod(status);
+    cluster.expect("Deployment/web", Progressing, "Starting", "");
+}

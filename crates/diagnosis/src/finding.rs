@@ -204,7 +204,11 @@ fn hidden_link(kind: &Kind, namespace: &str, name: &str) -> ChainLink {
 /// The text with a capital letter and a full stop. An empty text stays empty.
 fn sentence(text: &str) -> String {
     let mut text = truncated(text.trim());
-    if let Some(first) = text.get_mut(..1) {
+
+    // A name, such as that of a host or an annotation, keeps its case.
+    let first_word = text.split(' ').next().unwrap_or("");
+    let is_name = first_word.trim_end_matches('.').contains(['.', '/', '-']);
+    if !is_name && let Some(first) = text.get_mut(..1) {
         first.make_ascii_uppercase();
     }
     if !text.is_empty() && !text.ends_with(['.', '?', '…']) {

@@ -3,6 +3,7 @@
 use api::Object;
 use api::containers::{current_run, lifecycle};
 use api::quantity::Quantity;
+use api::reference::OWN_REGISTRY;
 use api::skein_v1::Health;
 use api::typed::{Container, ContainerStateTerminated, ContainerStatus, Pod, RestartPolicy, Secret};
 use jiff::Timestamp;
@@ -91,6 +92,17 @@ impl Subject<'_> {
         // The node alternates between two wordings of one failure.
         let detail = detail.strip_prefix(&format!("Back-off pulling image \"{image}\": ")).unwrap_or(detail);
         let failure = format!("{} cannot get the image {image}", self.title());
+
+        // The node has only text for the failure. Credentials do not help with this one.
+        if image.starts_with(OWN_REGISTRY) && detail.contains("not in the cluster's registry") {
+            return Cause::failing(
+                "ImageUnavailable",
+                &format!("{failure}: it is not in the built-in registry"),
+            )
+            .remedy(&format!(
+                "Correct the name or the tag, push the image, or run 'skein build -t {image} --push .'"
+            ));
+        }
 
         let mut pull_secrets = Pod::of(self.pod).spec().image_pull_secrets().map(|secret| secret.name());
         match pull_secrets.find(|name| self.reader.is_missing(Secret::KIND, namespace, name)) {

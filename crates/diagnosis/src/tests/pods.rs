@@ -358,3 +358,13 @@ fn container_that_its_startup_probe_restarted_stays_failing() {
     cluster.break_pod(status);
     cluster.expect("Deployment/web", Progressing, "Starting", "");
 }
+
+#[test]
+fn missing_tag_of_the_built_in_registry_must_be_built_or_pushed() {
+    let mut cluster = Cluster::site();
+    cluster.set("Pod/web-1", "spec.containers.0.image", json!("registry.skein:5000/web:2"));
+    cluster.break_pod(waiting("ErrImagePull", "the image is not in the cluster's registry; load it"));
+
+    let cause = cluster.expect_outage("ImageUnavailable", "skein build -t registry.skein:5000/web:2");
+    assert!(cause.message.ends_with("web:2: it is not in the built-in registry."), "{cause:?}");
+}

@@ -123,7 +123,12 @@ fn findings_of_the_proxys_compiler_are_reported() {
     let mut cluster = Cluster::site();
     let twin = cluster.object("Ingress/web").0.clone();
     cluster.add("Ingress/web2", twin);
-    cluster.expect("Ingress/web2", Degraded, "InvalidIngress", "already belongs to Ingress shop/web");
+    cluster.expect(
+        "Ingress/web2",
+        Degraded,
+        "InvalidIngress",
+        "web.test/ already belongs to Ingress shop/web",
+    );
 
     for (name, value) in [("auth-type", "basic"), ("auth-secret", "users")] {
         cluster.object("Ingress/web").set_annotation(&format!("{}{name}", api::ingress::NGINX_PREFIX), value);

@@ -87,7 +87,7 @@ pub fn unknown_class<'a>(ingress: &Object, classes: impl Iterator<Item = &'a Obj
 
 /// Whether this is a canary Ingress, which gets a share of another's requests.
 pub fn is_canary(ingress: &Object) -> bool {
-    ingress.annotation(&format!("{NGINX_PREFIX}canary")) == Some("true")
+    flag(ingress, &format!("{NGINX_PREFIX}canary")) == Ok(Some(true))
 }
 
 pub fn is_service(service: &Object) -> bool {

@@ -37,7 +37,10 @@ pub fn host_keys(ingress: &Object) -> Vec<String> {
 /// The problems of an Ingress that do not depend on other objects.
 pub fn problems_of(mut ingress: Object) -> Vec<String> {
     if api::ingress::is_canary(&ingress) {
-        return Vec::from_iter(canary::rules(&ingress).err());
+        return match canary::rules(&ingress) {
+            Ok(rules) => Vec::from_iter(canary::excess_weight(&rules)),
+            Err(problem) => vec![problem],
+        };
     }
 
     ingress.set(&["spec", "tls"], Value::Null);

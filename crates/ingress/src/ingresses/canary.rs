@@ -15,12 +15,24 @@ pub fn rules(ingress: &Object) -> Result<CanaryRules, String> {
 
 /// A warning for an Ingress that looks like a canary, but is a main Ingress.
 pub fn unused_annotation(annotations: Annotations<'_>) -> Option<String> {
-    let is_turned_off = annotations.text("canary") == Some("false");
+    let is_turned_off = annotations.flag("canary") == Ok(Some(false));
     let names = ["canary", "canary-weight", "canary-by-header", "canary-by-cookie"];
     let has_annotation = names.into_iter().any(|name| annotations.text(name).is_some());
 
     (has_annotation && !is_turned_off).then(|| {
         format!("The Ingress is no canary, and asks for all requests: set {NGINX_PREFIX}canary to \"true\"")
+    })
+}
+
+/// A warning for a weight that cannot be meant as a share.
+pub fn excess_weight(rules: &CanaryRules) -> Option<String> {
+    let CanaryRules { weight, total_weight, .. } = rules;
+
+    (weight > total_weight).then(|| {
+        format!(
+            "The canary gets all requests, because canary-weight {weight} exceeds the total of {total_weight}: lower \
+             it, or raise canary-weight-total"
+        )
     })
 }
 
@@ -31,7 +43,7 @@ pub fn add(routes: &mut Routes, ingress: &Object) -> Vec<String> {
         Err(problem) => return vec![problem],
     };
 
-    let mut problems = Vec::new();
+    let mut problems = Vec::from_iter(excess_weight(&rules));
     let Routes { by_host, defaults, backends, .. } = routes;
 
     for (host, path) in paths(ingress) {

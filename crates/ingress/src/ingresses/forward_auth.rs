@@ -54,6 +54,12 @@ pub fn unused_annotation(annotations: Annotations<'_>) -> Option<String> {
         return None;
     }
 
+    // A template leaves it empty if its value is not set.
+    let url_name = format!("{NGINX_PREFIX}auth-url");
+    if annotations.0.annotation(&url_name).is_some() && !is_ignored(annotations.0, &url_name) {
+        return Some(format!("{url_name} is empty, so it requires no login: set a URL, or remove it"));
+    }
+
     let name = DEPENDENT_ANNOTATIONS.into_iter().find(|name| annotations.text(name).is_some())?;
     Some(format!("{NGINX_PREFIX}{name} has no effect without auth-url"))
 }

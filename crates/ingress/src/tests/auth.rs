@@ -183,3 +183,12 @@ fn auth_url_that_leads_to_its_own_ingress_is_reported() {
     add_ingress(&mut routes, &ingress_to("login", "a.test", "/oauth2", &[]));
     assert_eq!(review(&routes), []);
 }
+
+#[test]
+fn empty_auth_url_is_served_with_a_warning() {
+    let mut routes = Routes::default();
+    let problems = add_ingress(&mut routes, &ingress(&[("auth-url", "")], &[" Prefix /"]));
+
+    assert!(problems.contains("auth-url is empty"), "{problems}");
+    assert!(routes.find("", "/").unwrap().handler.is_ok());
+}

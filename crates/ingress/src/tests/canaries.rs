@@ -93,3 +93,21 @@ async fn custom_headers_are_optional() {
         "{problems}"
     );
 }
+
+#[test]
+fn weight_above_the_total_gets_a_warning() {
+    let problems = |weight| ingresses::problems_of(canary("next", &[("canary-weight", weight)])).concat();
+
+    assert_eq!(problems("100"), "");
+    assert_contains(&problems("150"), &["150 exceeds the total of 100"]);
+}
+
+#[test]
+fn canary_flag_ignores_case() {
+    for (value, is_canary) in [("True", true), ("False", false)] {
+        let object = ingress_to("next", "a.test", "/", &[("canary", value)]);
+
+        assert_eq!(api::ingress::is_canary(&object), is_canary);
+        assert_eq!(ingresses::problems_of(object).concat(), "");
+    }
+}

@@ -206,14 +206,15 @@ impl DeployedStack<'_> {
     }
 
     async fn ps(self) -> Result<(), CommandError> {
-        self.workloads().await?;
+        let workloads = self.workloads().await?;
+        let stack_pods = self.list_owned(&[Pod::KIND]).await?;
 
         let mut rows = Vec::new();
-        for pod in self.list_owned(&[Pod::KIND]).await? {
-            let problem = self.problem_of(Pod::KIND, &pod, std::slice::from_ref(&pod)).await;
+        for pod in &stack_pods {
+            let problem = self.problem_of(Pod::KIND, pod, std::slice::from_ref(pod)).await;
             let state = match pod.text("/status/phase") {
                 _ if pod.is_deleting() => "Terminating",
-                "Running" if !waiting::has_condition(&pod, "Ready") => "NotReady",
+                "Running" if !waiting::has_condition(pod, "Ready") => "NotReady",
                 phase => phase,
             };
 
@@ -228,6 +229,26 @@ impl DeployedStack<'_> {
         }
 
         print_table(&["SERVICE", "POD", "NODE", "STATE", "RESTARTS", "ERROR"], rows);
+
+        for workload in &workloads {
+            if stack_pods.iter().all(|pod| pod.label(SERVICE) != workload.label(SERVICE)) {
+                self.explain_missing_pods(workload).await?;
+            }
+        }
+
+        Ok(())
+    }
+
+    /// Prints nothing for a workload without a fault, such as one that is scaled to zero.
+    async fn explain_missing_pods(self, workload: &Object) -> Result<(), CommandError> {
+        let service = workload.label(SERVICE).unwrap_or(workload.name());
+        let diagnosis = why::ask(self.client, kind_of(workload)?, self.namespace, workload.name()).await;
+        let Some(diagnosis) = diagnosis else { return Ok(()) };
+
+        for cause in why::report::faults(&diagnosis) {
+            output::warn(&format!("service {service}: {}", why::report::one_line(cause)));
+        }
+
         Ok(())
     }
 

@@ -171,6 +171,7 @@ fn users_build_and_deploy_from_outside() {
         tenants_share_no_cache(admin, ann, bob),
         steps_are_in_the_namespaces_network(ann, bob),
         stacks_are_built_and_deployed(admin, ann),
+        stack_ps_explains_refused_pods(ann),
         files_are_copied_both_ways(ann),
         cancelled_build_leaves_nothing(ann, bob),
         build_fails_with_its_node_and_works_on_another(ann),
@@ -416,6 +417,26 @@ fn stacks_are_built_and_deployed(admin: &Laptop<'_>, ann: &Laptop<'_>) {
     isolated["networks"]["default"]["internal"] = json!(true);
     ann.write("project.json", &isolated.to_string());
     ann.fails(deploy, "you may not create the network default");
+}
+
+/// A project whose service `web` publishes port 8081.
+fn project_with_port(mode: &str) -> serde_json::Value {
+    let port = json!({"mode": mode, "target": 80, "published": "8081", "protocol": "tcp"});
+    json!({
+        "name": "ports",
+        "services": {"web": {"image": "small:1", "command": ["true"], "networks": {"default": null}, "ports": [port]}},
+        "networks": {"default": {"name": "ports_default", "ipam": {}}},
+    })
+}
+
+fn stack_ps_explains_refused_pods(ann: &Laptop<'_>) {
+    ann.write("project.json", &project_with_port("host").to_string());
+    ann.prints("skein stack deploy ports", "created");
+
+    ann.world.until("the refusal is shown", || {
+        ann.prints("skein stack ps ports", "SERVICE").contains("service web: Its pods cannot be created")
+    });
+    ann.prints("skein stack rm ports", "deleted");
 }
 
 /// A client-only build has its own code for archives.

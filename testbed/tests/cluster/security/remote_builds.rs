@@ -172,6 +172,7 @@ fn users_build_and_deploy_from_outside() {
         steps_are_in_the_namespaces_network(ann, bob),
         stacks_are_built_and_deployed(admin, ann),
         stack_ps_explains_refused_pods(ann),
+        forbidden_port_is_refused_before_the_build(ann),
         files_are_copied_both_ways(ann),
         cancelled_build_leaves_nothing(ann, bob),
         build_fails_with_its_node_and_works_on_another(ann),
@@ -437,6 +438,19 @@ fn stack_ps_explains_refused_pods(ann: &Laptop<'_>) {
         ann.prints("skein stack ps ports", "SERVICE").contains("service web: Its pods cannot be created")
     });
     ann.prints("skein stack rm ports", "deleted");
+}
+
+fn forbidden_port_is_refused_before_the_build(ann: &Laptop<'_>) {
+    let mut project = project_with_port("ingress");
+    project["services"]["web"]["build"] =
+        json!({"context": ann.home.join("app"), "dockerfile": "Dockerfile"});
+    ann.write("project.json", &project.to_string());
+
+    let refusal = "only an administrator may choose a port";
+    ann.prints("skein stack deploy --dry-run ports", refusal);
+
+    let output = ann.expect("skein stack deploy ports", false, refusal);
+    assert!(!output.contains("Building"), "{output}");
 }
 
 /// A client-only build has its own code for archives.

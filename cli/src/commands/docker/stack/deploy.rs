@@ -94,8 +94,15 @@ impl Deploy {
         };
 
         // This finds mistakes before the builds. Only then are the images' health checks and volumes known.
-        let services = translate(&BTreeMap::new())?.services;
+        let draft = translate(&BTreeMap::new())?;
+        match deployed.port_refusal(&draft).await {
+            // The manifests may be meant for a user with more permissions.
+            Some(refusal) if self.dry_run => output::warn(&format!("a deploy would fail: {refusal}")),
+            Some(refusal) => return Err(refusal.into()),
+            None => {}
+        }
 
+        let services = draft.services;
         if !self.dry_run {
             project::provide_images(client, deployed.namespace, &services, !self.no_build).await?;
         }
@@ -311,6 +318,26 @@ impl DeployedStack<'_> {
         }
 
         Ok(response.value)
+    }
+
+    /// Why the stack may not publish its ports. Services do not depend on images, so this part of [`Self::check`] can
+    /// precede the builds. All other errors are left to that check.
+    async fn port_refusal(self, stack: &Stack) -> Option<ClientError> {
+        let stack_services = self.list_owned(&[Service::KIND]).await.ok()?;
+        if stack_services.iter().any(|stored| loses_a_port(stack, stored)) {
+            return None;
+        }
+
+        for service in &stack.services {
+            if let Some(published) = &service.published
+                && let Err(CommandError::Client(error)) = self.send(published, "&dryRun=All").await
+                && error.code() == Some(403)
+            {
+                return Some(error);
+            }
+        }
+
+        None
     }
 
     /// Refuses objects that are invalid or that are not the stack's, before anything is changed.

@@ -20,7 +20,6 @@ mod wrong_clock;
 use std::fs;
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -78,11 +77,7 @@ impl Cluster {
     pub fn start(config: &ClusterConfig) -> Result<Cluster, ClusterError> {
         let cluster = Cluster::create(config, false)?;
         cluster.inner.form(config.nodes)?;
-
-        let path = cluster.directory().join(KUBECONFIG);
-        let kubeconfig = cluster.kubeconfig()?;
-        let file = fs::File::options().write(true).create_new(true).mode(0o600).open(&path);
-        file.and_then(|mut file| file.write_all(kubeconfig.as_bytes())).map_err(error::file_error(&path))?;
+        cluster.save_kubeconfig(&cluster.kubeconfig()?)?;
 
         Ok(cluster)
     }
@@ -205,11 +200,19 @@ impl Cluster {
     /// An administrator's kubeconfig for a forward of the API on this loopback port.
     pub fn kubeconfig_for(&self, port: u16) -> Result<String, ClusterError> {
         let text = self.inner.run_on_any(&["skein", "kubeconfig", "--name", "skein-testbed"])?;
-        let line = |line: &str| match line.split_once("server: ") {
-            Some((indent, _)) => format!("{indent}server: https://localhost:{port}\n"),
-            None => format!("{line}\n"),
-        };
-        Ok(text.lines().map(line).collect())
+        Ok(with_loopback_server(&text, port))
+    }
+
+    /// Replaces the kubeconfig of [`Cluster::client_environment`] atomically. Only its owner can read it.
+    pub fn save_kubeconfig(&self, kubeconfig: &str) -> Result<(), ClusterError> {
+        let path = self.directory().join(KUBECONFIG);
+        let text = with_loopback_server(kubeconfig, API_PORT);
+
+        let mut file = tempfile::NamedTempFile::new_in(self.directory()).map_err(error::file_error(&path))?;
+        file.write_all(text.as_bytes()).map_err(error::file_error(&path))?;
+        file.persist(&path).map_err(|failure| failure.error).map_err(error::file_error(&path))?;
+
+        Ok(())
     }
 
     /// Loads an image archive of this machine into the cluster.
@@ -319,6 +322,14 @@ impl Cluster {
         })
         .map_err(error::file_error(path))
     }
+}
+
+fn with_loopback_server(kubeconfig: &str, port: u16) -> String {
+    let line = |line: &str| match line.split_once("server: ") {
+        Some((indent, _)) => format!("{indent}server: https://localhost:{port}\n"),
+        None => format!("{line}\n"),
+    };
+    kubeconfig.lines().map(line).collect()
 }
 
 impl Drop for Cluster {

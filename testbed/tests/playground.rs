@@ -175,6 +175,7 @@ fn every_fault_command_has_its_effect() {
     run_in_order(cases![
         invalid_commands_are_refused(&play),
         clients_use_forwards(&play),
+        kubeconfigs_are_renewed(&play),
         partitions(&play),
         bad_links(&play),
         bad_disks(&play),
@@ -199,6 +200,15 @@ fn invalid_commands_are_refused(play: &Playground) {
     play.assert_refused("up", "already running");
     play.assert_refused("kill host9", "the nodes are host1, host2, host3");
     play.assert_refused("start host1", "already running");
+}
+
+fn kubeconfigs_are_renewed(play: &Playground) {
+    let read = |name: &str| std::fs::read_to_string(play.path(name)).unwrap();
+    let old_outside = read("cluster/outside.kubeconfig");
+
+    assert_ne!(play.run_ok("kubeconfig"), read("kubeconfig"));
+    assert_ne!(read("cluster/outside.kubeconfig"), old_outside);
+    play.run_on("outside", "kubectl get nodes");
 }
 
 fn down_keeps_only_logs(play: &Playground) {

@@ -23,8 +23,8 @@ use crate::cluster::{Cluster, ClusterError, DriverKind};
 struct Owner {
     launch: Launch,
     forwards: Mutex<Forwards>,
-    /// Issued at the start, so that it is available while no node answers.
-    kubeconfig: Option<String>,
+    /// The last one issued, for when the cluster has no quorum.
+    kubeconfig: Mutex<Option<String>>,
     stop: mpsc::Sender<()>,
     cluster: Cluster,
 }
@@ -82,7 +82,7 @@ impl Owner {
         }
 
         let kubeconfig = forwards.api_port().map(|port| cluster.kubeconfig_for(port));
-        let kubeconfig = kubeconfig.transpose().map_err(io::Error::other)?;
+        let kubeconfig = Mutex::new(kubeconfig.transpose().map_err(io::Error::other)?);
         let owner = Arc::new(Owner { launch, forwards: forwards.into(), kubeconfig, stop, cluster });
         let weak = Arc::downgrade(&owner);
         let control = Forward::unix(&directory.join(CONTROL_SOCKET), move |client| {
@@ -113,7 +113,7 @@ impl Owner {
     fn handle(&self, request: &Request) -> Result<Value, Box<dyn std::error::Error>> {
         Ok(match request {
             Request::Status => json!(self.status()),
-            Request::Kubeconfig => json!(self.kubeconfig.as_ref().ok_or("--bare machines have no cluster")?),
+            Request::Kubeconfig => json!(self.renew_kubeconfig()?.ok_or("--bare machines have no cluster")?),
             Request::Shell { node, command } if node == "outside" => json!(self.outside_shell(command)),
             Request::Shell { node, command } => json!(self.cluster.shell(node, command)?),
             &Request::Forward { port, address, local } => {
@@ -123,6 +123,21 @@ impl Owner {
             Request::Inject(fault) => json!(self.cluster.inject(fault, &mut SmallRng::from_os_rng())?),
             Request::Down => json!(std::process::id()),
         })
+    }
+
+    /// Issues a new kubeconfig if possible, because a key rotation invalidates the earlier ones.
+    fn renew_kubeconfig(&self) -> Result<Option<String>, ClusterError> {
+        let Some(port) = self.forwards.lock().api_port() else { return Ok(None) };
+
+        match self.cluster.kubeconfig_for(port) {
+            Ok(kubeconfig) => {
+                self.cluster.save_kubeconfig(&kubeconfig)?;
+                *self.kubeconfig.lock() = Some(kubeconfig);
+            }
+            Err(error) => eprintln!("cannot issue a kubeconfig, so the last one is used: {error}"),
+        }
+
+        Ok(self.kubeconfig.lock().clone())
     }
 
     fn status(&self) -> Status {

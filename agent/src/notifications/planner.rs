@@ -86,6 +86,8 @@ struct Progress {
     attempt: Attempt,
     /// The number of failed attempts in a row.
     failures: u32,
+    /// The receiver's sealed target at the last attempt. Every replacement changes it, because of the nonce.
+    attempted_target: String,
 }
 
 /// The last attempt to deliver the oldest message.
@@ -205,6 +207,8 @@ impl Progress {
                 plan.writes.push(TransactionBuilder::new().delete(key).delete(&queue.failure_key()).build());
                 return;
             }
+            // The failures say nothing about the new settings.
+            Attempt::Failed { .. } if self.attempted_target != receiver.sealed => self.failures = 0,
             Attempt::Failed { error, retry_ms } => {
                 plan.writes.extend(store_failure(&queue, error, now));
                 if !plan.is_due(*retry_ms, now) {
@@ -217,6 +221,7 @@ impl Progress {
         self.attempt = Attempt::None;
         if let Some((key, message)) = queue.first_message() {
             self.attempt = Attempt::InFlight;
+            self.attempted_target.clone_from(&receiver.sealed);
             plan.deliveries.push(Delivery { receiver: receiver.clone(), key, message });
         }
     }

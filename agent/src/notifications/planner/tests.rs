@@ -192,6 +192,29 @@ fn retries_back_off_and_write_an_error_once() {
 }
 
 #[test]
+fn replaced_receiver_is_retried_at_once() {
+    let mut fixture = Fixture::new(&["r"]);
+    fixture.kill("a");
+    let delivery = fixture.run_group().remove(0);
+    fixture.finish(&delivery, Some("refused"));
+    assert!(fixture.run_after(0).is_empty());
+
+    let receiver = Receiver { sealed: "new".into(), ..delivery.receiver };
+    let replacement = TransactionBuilder::new().put(&Receiver::key("r"), json!(receiver).to_string());
+    assert!(fixture.bed.commit(replacement.build()));
+    let retry = fixture.run_after(0).remove(0);
+
+    // The backoff starts over.
+    fixture.finish(&retry, Some("busy"));
+    assert!(fixture.run_after(FIRST_RETRY_MS - 1).is_empty());
+    let retry = fixture.run_after(1).remove(0);
+
+    fixture.finish(&retry, None);
+    fixture.run_after(0);
+    assert!(Queue::of(&fixture.bed.view(), "r").failure().is_none());
+}
+
+#[test]
 fn accepted_message_is_not_repeated_while_writes_fail() {
     let mut fixture = Fixture::new(&["r"]);
     fixture.kill("a");

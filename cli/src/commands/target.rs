@@ -110,8 +110,7 @@ impl Target {
             && has_kubeconfig
             && !is_root_on_node
             // Both are also for machines that are not nodes yet.
-            && !(is_node_only && is_root)
-            && self.command != "doctor";
+            && !(is_root && (is_node_only || self.command == "doctor"));
 
         if !is_requested && !is_default {
             Ok(Choice::Socket)
@@ -150,6 +149,8 @@ mod tests {
             ("volume ls --kubeconfig k", root_on_node, true, "Kubeconfig"),
             ("init", root, true, "Socket"),
             ("doctor", root, true, "Socket"),
+            ("doctor", user, true, "Kubeconfig"),
+            ("doctor", user, false, "Socket"),
             ("buildx build .", user, true, "Kubeconfig"),
             ("build .", root_on_node, true, "Socket"),
             ("node reset --yes --kubeconfig k", root_on_node, true, "'skein node reset' does not work"),

@@ -30,7 +30,7 @@ impl Doctor {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
         if client.is_remote() && self.address.is_some() {
             return Err(CommandError::Failed(if platform::CAN_BE_NODE {
-                "an address is checked from this machine: omit --kubeconfig and --context".into()
+                "an address is checked from this machine: run the command as root, without --kubeconfig and --context".into()
             } else {
                 platform::needs_node("checking an address")
             }));

@@ -267,7 +267,7 @@ impl Build {
 
         let check =
             call_endpoint(client, Endpoint::CheckRemoteBuild(&self.namespace), "", Some(json!(request)));
-        let plan: BuildPlan = dockerfile.check(check.await?)?;
+        let plan: BuildPlan = dockerfile.check(check.await.map_err(remote::explain_denial)?)?;
         warn_about_unused_arguments(&plan);
 
         let images: Vec<_> = plan.images.iter().filter_map(|(name, _)| Reference::parse(name).ok()).collect();

@@ -205,6 +205,7 @@ fn building_needs_its_own_role(ann: &Laptop<'_>, bob: &Laptop<'_>) {
     let dockerfile = "FROM small:1\nRUN echo of-ann >/private";
     let build = ann.build(&format!("-t {REGISTRY}/ann/app:1 --push"), dockerfile);
     ann.fails(&build, r#"cannot create resource "builds""#);
+    ann.fails(&build, "the role skein:builder");
     ann.fails("skein create rolebinding builder --clusterrole skein:builder --user ann", "forbidden");
 
     for user in ["ann", "bob"] {

@@ -115,7 +115,7 @@ impl Rights {
             )),
             // A step is not a pod, so no policy can select it.
             _ if restricts_egress(view, namespace) => Err(format!(
-                "namespace {namespace} has a NetworkPolicy for egress, which cannot be applied to a build: add --network none, or build in another namespace"
+                "namespace {namespace} has a NetworkPolicy for egress, which cannot be applied to a build: add --network none (in a Compose file, 'network: none' under 'build'), or build in another namespace"
             )),
             _ => Ok(()),
         }

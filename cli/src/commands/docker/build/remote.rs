@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use api::errors::Reason;
 use api::skein_v1::{
     BuildEvent, BuildOptions, Endpoint, IMAGE_CONTEXT_PREFIX, MAX_CONTEXT_BYTES, MAX_CONTEXT_ENTRIES,
     RemoteBuildRequest,
@@ -128,6 +129,18 @@ pub async fn start(
     match tokio::time::timeout(REPORT_INTERVAL, packing).await {
         Ok(Ok(Err(cause))) if cause.kind() != io::ErrorKind::BrokenPipe => Err(cause.into()),
         _ => Err(error.into()),
+    }
+}
+
+/// Names the role that a user lacks, because neither `edit` nor `admin` allows builds.
+pub fn explain_denial(error: CommandError) -> CommandError {
+    match error {
+        CommandError::Client(denial) if denial.reason() == Some(Reason::MissingPermission) => {
+            CommandError::Failed(format!(
+                "{denial}: ask an administrator for the role skein:builder in this namespace"
+            ))
+        }
+        other => other,
     }
 }
 

@@ -50,6 +50,11 @@ pub struct Scope {
     namespace: String,
 }
 
+/// The `-n` of a suggested command, with a leading space. It is empty for the namespace `default`.
+fn namespace_flag(namespace: &str) -> String {
+    if namespace == "default" { String::new() } else { format!(" -n {namespace}") }
+}
+
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run the node agent in the foreground.

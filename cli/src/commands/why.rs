@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 
 use super::error::if_allowed;
 use super::kubernetes::{lookup, resources};
-use super::{CommandError, Scope, pods};
+use super::{CommandError, Scope, namespace_flag, pods};
 use crate::client::{Client, decode, escape};
 use crate::output;
 
@@ -109,9 +109,10 @@ impl Why {
         let endpoint = endpoint(kind, namespace, name).ok_or_else(|| {
             CommandError::Failed(format!(
                 "{} cannot be diagnosed: only workloads, pods, Services, Ingresses, routes, claims and nodes can. \
-                 See 'skein describe {}'",
+                 See 'skein describe {}{}'",
                 kind.plural,
-                resources::title(kind, name)
+                resources::title(kind, name),
+namespace_flag(namespace)
             ))
         })?;
         fetch(client, &endpoint.path()).await

@@ -29,7 +29,7 @@ use super::run::{Run, Status, StatusWatch, is_lost, select_node, status_of};
 use super::{cp, volume};
 use crate::client::{Client, ClientError, escape};
 use crate::commands::kubernetes::{lookup, resources};
-use crate::commands::{CommandError, exec, logs, pods};
+use crate::commands::{CommandError, exec, logs, namespace_flag, pods};
 use crate::output;
 pub use commit::{Commit, diff};
 pub use inspect::{Inspect, show};
@@ -268,8 +268,10 @@ async fn suggest_rollout(client: &Client, namespace: &str, word: &str) -> Option
     let kind = *lookup::kinds_with_name(client, namespace, name, &kinds).await.ok()?.first()?;
 
     Some(CommandError::Failed(format!(
-        "{name} is a {}: use 'skein rollout restart {}/{name}'",
-        kind.kind, kind.singular
+        "{name} is a {}: use 'skein rollout restart {}/{name}{}'",
+        kind.kind,
+        kind.singular,
+        namespace_flag(namespace)
     )))
 }
 

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use super::operations;
 use crate::client::{Client, ClientError};
 use crate::commands::kubernetes::resources;
-use crate::commands::{CommandError, Scope, if_allowed, pods, why};
+use crate::commands::{CommandError, Scope, if_allowed, namespace_flag, pods, why};
 use crate::output;
 
 const WORKLOAD_KINDS: [&Kind; 3] = [Deployment::KIND, DaemonSet::KIND, Job::KIND];
@@ -162,7 +162,11 @@ impl DeployedStack<'_> {
     }
 
     fn not_found(self) -> CommandError {
-        CommandError::NotFound(format!("stack {} not found: list stacks with 'skein stack ls'", self.name))
+        let scope = namespace_flag(self.namespace);
+        CommandError::NotFound(format!(
+            "stack {} not found: list stacks with 'skein stack ls{scope}'",
+            self.name
+        ))
     }
 
     async fn workloads(self) -> Result<Vec<Object>, CommandError> {
@@ -317,7 +321,8 @@ impl DeployedStack<'_> {
         self.delete_networks(&networks).await?;
         for claim in self.list_owned(&[PersistentVolumeClaim::KIND]).await? {
             let name = api::containers::names::display_name(&claim.0);
-            println!("volume {name} kept: 'skein volume rm {name}' deletes its data");
+            let scope = namespace_flag(self.namespace);
+            println!("volume {name} kept: 'skein volume rm {name}{scope}' deletes its data");
         }
 
         Ok(())

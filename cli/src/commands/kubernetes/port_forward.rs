@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::resources;
 use crate::client::{Client, spawn};
-use crate::commands::{CommandError, Scope, pods};
+use crate::commands::{CommandError, Scope, namespace_flag, pods};
 
 #[derive(Debug, Args)]
 pub struct PortForward {
@@ -35,7 +35,9 @@ impl PortForward {
 
         let phase = document["status"]["phase"].as_str().unwrap_or("Unknown");
         if phase != "Running" {
-            let text = format!("pod {pod} is not running (phase {phase}): see 'skein describe pod {pod}'");
+            let scope = namespace_flag(namespace);
+            let text =
+                format!("pod {pod} is not running (phase {phase}): see 'skein describe pod {pod}{scope}'");
             return Err(CommandError::Failed(text));
         }
 

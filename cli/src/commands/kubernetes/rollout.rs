@@ -18,7 +18,7 @@ use super::{lookup, resources};
 use crate::client::{Client, Lines, escape, retry_across_restart};
 use crate::commands::durations::seconds;
 use crate::commands::why::{self, report};
-use crate::commands::{CommandError, Scope};
+use crate::commands::{CommandError, Scope, namespace_flag};
 use crate::output;
 use progress::{Progress, Rollback};
 use versions::Version;
@@ -376,8 +376,9 @@ impl Rollout {
                     let timeout_error = |_| {
                         let kind = workload.kind.singular;
                         let name = workload.object.name();
+                        let scope = namespace_flag(&target.scope.namespace);
                         CommandError::Timeout(format!(
-                            "the rollout did not finish within {timeout} s: see 'skein describe {kind} {name}'"
+                            "the rollout did not finish within {timeout} s: see 'skein describe {kind} {name}{scope}'"
                         ))
                     };
 

@@ -7,7 +7,7 @@ use api::skein_v1::{DeletedPod, DeletedPods, Endpoint};
 
 use super::{Logs, Source, print_lines};
 use crate::client::{Client, ClientError, escape};
-use crate::commands::CommandError;
+use crate::commands::{CommandError, namespace_flag};
 use crate::output;
 
 /// The length of an ID in listings, as in `skein ps`.
@@ -170,8 +170,4 @@ fn explain_old_agent(error: ClientError) -> CommandError {
 
 fn id(pod: &DeletedPod) -> String {
     api::containers::id_of_uid(&pod.uid)
-}
-
-fn namespace_flag(namespace: &str) -> String {
-    if namespace == "default" { String::new() } else { format!(" -n {namespace}") }
 }

@@ -438,6 +438,7 @@ fn stack_ps_explains_refused_pods(ann: &Laptop<'_>) {
     ann.world.until("the refusal is shown", || {
         ann.prints("skein stack ps ports", "SERVICE").contains("service web: Its pods cannot be created")
     });
+    ann.fails("skein rollout status deployment/ports-web --timeout 1s", "ports-web -n ann'");
     ann.prints("skein stack rm ports", "deleted");
 }
 

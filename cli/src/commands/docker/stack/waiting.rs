@@ -8,10 +8,10 @@ use api::typed::Pod;
 use docker_compat::stack::{Condition, SERVICE, Service};
 
 use super::{DeployedStack, kind_of, pod_counts};
-use crate::commands::CommandError;
 use crate::commands::kubernetes::resources;
 use crate::commands::kubernetes::rollout::progress;
 use crate::commands::kubernetes::rollout::progress::Progress;
+use crate::commands::{CommandError, namespace_flag};
 use crate::output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -48,7 +48,11 @@ fn is_met(condition: Condition, workload: &Object, pods: &[Object]) -> Result<bo
         Condition::Started if pods.iter().any(has_started) => true,
         Condition::Replaced if pods.iter().any(has_started) && has_only_new_pods(workload, pods) => true,
         _ if is_job && has_condition(workload, "Failed") => {
-            return Err(CommandError::Failed(format!("it failed: see 'skein logs job/{}'", workload.name())));
+            let scope = namespace_flag(workload.namespace());
+            return Err(CommandError::Failed(format!(
+                "it failed: see 'skein logs job/{}{scope}'",
+                workload.name()
+            )));
         }
         Condition::Completed => has_condition(workload, "Complete"),
         _ if is_job => running >= desired,
@@ -93,8 +97,9 @@ impl DeployedStack<'_> {
             }
         };
 
+        let scope = namespace_flag(self.namespace);
         let timeout_error =
-            |_| Err(CommandError::Timeout(format!("timed out: see 'skein stack ps {}'", self.name)));
+            |_| Err(CommandError::Timeout(format!("timed out: see 'skein stack ps {}{scope}'", self.name)));
         let outcome: Result<(), CommandError> =
             tokio::time::timeout(timeout, waiting).await.unwrap_or_else(timeout_error);
 
@@ -137,8 +142,9 @@ impl DeployedStack<'_> {
         }
 
         Err(CommandError::Failed(format!(
-            "service {unstable_service} does not keep running: see 'skein stack ps {}'",
-            self.name
+            "service {unstable_service} does not keep running: see 'skein stack ps {}{}'",
+            self.name,
+            namespace_flag(self.namespace)
         )))
     }
 

@@ -29,6 +29,8 @@ pub enum CommandError {
     NodeNotReady { name: String },
     #[error("{name} is not a node of this cluster: {NODE_HINT}")]
     UnknownNode { name: String },
+    #[error("unknown kind \"{word}\"; supported kinds: {}", supported.join(", "))]
+    UnknownKind { word: String, supported: Vec<String> },
     #[error(transparent)]
     Client(#[from] ClientError),
     #[error("{}: {cause}", path.display())]

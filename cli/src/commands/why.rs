@@ -23,6 +23,7 @@ const EXIT_FAULT: u8 = 3;
 /// Something is still starting, or could not be checked.
 const EXIT_UNDECIDED: u8 = 4;
 
+const DIAGNOSED_KINDS: &str = "workloads, pods, Services, Ingresses, routes, claims and nodes";
 const STALE_WARNING: &str =
     "the node cannot reach a quorum, so this is based on its last known state: see 'skein cluster status'";
 
@@ -99,7 +100,9 @@ impl Why {
 
     async fn object(&self, client: &Client) -> Result<Diagnosis, CommandError> {
         let namespace = &self.scope.namespace;
-        let targets = lookup::resolve(client, namespace, &self.words, is_diagnosed).await?;
+        let targets = lookup::resolve(client, namespace, &self.words, is_diagnosed)
+            .await
+            .map_err(with_diagnosed_kinds)?;
         let [(kind, Some(name))] = &targets[..] else {
             return Err(CommandError::Failed(
                 "specify one object as KIND/NAME, or none to list the problems of the namespace".into(),
@@ -108,11 +111,10 @@ impl Why {
 
         let endpoint = endpoint(kind, namespace, name).ok_or_else(|| {
             CommandError::Failed(format!(
-                "{} cannot be diagnosed: only workloads, pods, Services, Ingresses, routes, claims and nodes can. \
-                 See 'skein describe {}{}'",
+                "{} cannot be diagnosed: only {DIAGNOSED_KINDS} can. See 'skein describe {}{}'",
                 kind.plural,
                 resources::title(kind, name),
-namespace_flag(namespace)
+                namespace_flag(namespace)
             ))
         })?;
         fetch(client, &endpoint.path()).await
@@ -178,6 +180,16 @@ async fn fetch<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Co
     }
 }
 
+/// Replaces the list of all kinds, most of which cannot be diagnosed.
+fn with_diagnosed_kinds(error: CommandError) -> CommandError {
+    match error {
+        CommandError::UnknownKind { word, .. } => CommandError::Failed(format!(
+            "unknown kind \"{word}\": only {DIAGNOSED_KINDS} can be diagnosed. Omit the resource to list the problems of the namespace"
+        )),
+        other => other,
+    }
+}
+
 fn is_diagnosed(kind: &Kind) -> bool {
     endpoint(kind, "", "").is_some()
 }
@@ -209,6 +221,12 @@ pub async fn warn_of_faults(client: &Client, kind: &Kind, namespace: &str, name:
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unknown_kind_lists_only_what_can_be_diagnosed() {
+        let error = resources::kind("stack").err().map(with_diagnosed_kinds).unwrap().to_string();
+        assert!(error.contains(DIAGNOSED_KINDS) && !error.contains("configmaps"), "{error}");
+    }
 
     #[test]
     fn destination_is_a_service_with_a_port() {

@@ -22,10 +22,12 @@ pub fn kind_in(discovered: &Discovered, word: &str) -> Result<&'static Kind, Com
         let mut kind_names: Vec<String> = KINDS.iter().map(|row| row.plural.into()).collect();
         kind_names.extend(custom.filter(|word| Kind::by_resource_name(word).is_none()));
 
-        CommandError::Failed(match similar_kind(discovered, word) {
-            Some(suggestion) => format!("unknown kind \"{word}\": did you mean {suggestion}?"),
-            None => format!("unknown kind \"{word}\"; supported kinds: {}", kind_names.join(", ")),
-        })
+        match similar_kind(discovered, word) {
+            Some(suggestion) => {
+                CommandError::Failed(format!("unknown kind \"{word}\": did you mean {suggestion}?"))
+            }
+            None => CommandError::UnknownKind { word: word.into(), supported: kind_names },
+        }
     })
 }
 

@@ -13,6 +13,7 @@ use crate::access::tokens::claims::ISSUER;
 const KIND: &str = "AuthenticationConfiguration";
 const API_VERSIONS: [&str; 3] =
     ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1", "apiserver.config.k8s.io/v1alpha1"];
+const METADATA_PATH: &str = "/.well-known/openid-configuration";
 const MAX_ISSUERS: usize = 8;
 const MAX_BYTES: usize = 256 << 10;
 const MAX_PREFIX_BYTES: usize = 128;
@@ -144,6 +145,12 @@ impl Configuration {
             return Err(ConfigurationError::Structure(problem));
         }
 
+        if document.get("jwt").is_some_and(|providers| !providers.is_array()) {
+            let problem =
+                "must be a list of providers; to accept none, run 'skein cluster authentication off'";
+            return Err(ConfigurationError::Field { field: "jwt".into(), problem });
+        }
+
         let configuration = Configuration::deserialize(document).map_err(|error| {
             ConfigurationError::Structure(malformed_field(document).unwrap_or_else(|| error.to_string()))
         })?;
@@ -219,6 +226,13 @@ impl Issuer {
             return Err(("issuer.url", "is the issuer of this cluster's service account tokens"));
         }
 
+        if self.discovery_url.is_empty() && self.url.trim_end_matches('/').ends_with(METADATA_PATH) {
+            return Err((
+                "issuer.url",
+                "must name the issuer itself: remove /.well-known/openid-configuration",
+            ));
+        }
+
         if !self.discovery_url.is_empty() {
             api::webhooks::Url::parse(&self.discovery_url)
                 .map_err(|problem| ("issuer.discoveryURL", problem))?;
@@ -254,7 +268,7 @@ impl Issuer {
     /// Where the provider's metadata is (OpenID Connect Discovery 1.0, section 4).
     pub fn metadata_url(&self) -> String {
         if self.discovery_url.is_empty() {
-            format!("{}/.well-known/openid-configuration", self.url.trim_end_matches('/'))
+            format!("{}{METADATA_PATH}", self.url.trim_end_matches('/'))
         } else {
             self.discovery_url.clone()
         }

@@ -219,6 +219,7 @@ fn unsafe_and_unsupported_configurations_are_refused() {
         (json!({"userValidationRules": []}), "unknown field `userValidationRules`"),
         (issuer(json!({"url": "http://login.example"})), "issuer.url: must start with https://"),
         (issuer(json!({"url": crate::access::tokens::claims::ISSUER})), "service account"),
+        (issuer(json!({"url": format!("{URL}/.well-known/openid-configuration")})), "remove /.well-known"),
         (issuer(json!({"discoveryURL": "http://login.example"})), "issuer.discoveryURL"),
         (issuer(json!({"certificateAuthority": "/etc/ca.crt"})), "PEM text"),
         (issuer(json!({"certificateAuthority": key})), "PEM text"),
@@ -235,6 +236,15 @@ fn unsafe_and_unsupported_configurations_are_refused() {
 
     // The rule for prefixes relies on this.
     assert!(api::names::problem(api::typed::User::KIND.name_form, "oidc:ann").is_some());
+}
+
+#[test]
+fn empty_jwt_field_is_named() {
+    let mut document = document();
+    document["jwt"] = Value::Null;
+
+    let error = Configuration::from_document(&document).unwrap_err().to_string();
+    assert!(error.contains("jwt: must be a list"), "{error}");
 }
 
 #[test]

@@ -69,7 +69,7 @@ pub const HELP: &str = "Benchmarks:
              After it: endpoints, ingresses, routes, policies or memory for those rows, and a NUMBER that divides the sizes
   fifty      fifty agents: time to form, idle cost and connections of a node, failover; runs only when named first.
              A NUMBER after it, from 6 to 120, is the number of agents
-  many-nodes 120 agents with a pod each, through the death of a tenth of them; runs only when named first.
+  many-nodes 120 agents with a pod each and timeout factor 6, through the death of a tenth of them; runs only when named first.
              A NUMBER after it, from 10, is the number of agents
   many-pods  2,000 running pods on 30 nodes, through the same; runs only when named first.
              A NUMBER after it, from 100, is the number of pods

@@ -40,7 +40,7 @@ pub fn run(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError>
     let testbed = Testbed::create(TestbedConfig::new("bench-fifty", count, &directory))?;
     let cluster = Cluster { testbed, image: String::new(), directory };
     pin_neighbours(cluster.testbed.hosts())?;
-    measure_formation(&cluster)?;
+    measure_formation(&cluster, DEFAULT_INIT)?;
     measure_idle(&cluster)?;
     measure_failover(&cluster, "observer")?;
     measure_failover(&cluster, "leader")
@@ -62,7 +62,7 @@ pub fn pin_neighbours(hosts: &[Host]) -> Result<(), BenchError> {
     Ok(())
 }
 
-pub fn measure_formation(cluster: &Cluster) -> Result<(), BenchError> {
+pub fn measure_formation(cluster: &Cluster, init: &[&str]) -> Result<(), BenchError> {
     let hosts = cluster.testbed.hosts();
     for host in hosts {
         host.start_agent()?;
@@ -70,7 +70,7 @@ pub fn measure_formation(cluster: &Cluster) -> Result<(), BenchError> {
     }
 
     let started_at = clock::now();
-    cluster.init_and_join(hosts, DEFAULT_INIT)?;
+    cluster.init_and_join(hosts, init)?;
 
     for index in 0..hosts.len() {
         cluster.wait_until("every node to see all others alive", || {

@@ -8,12 +8,15 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::{BenchConfig, BenchError, Cluster, fifty, network, proc_kilobytes, processes, start};
+use crate::formation::DEFAULT_INIT;
 use crate::testbed::limits::{Amounts, Limits};
 use crate::{KillMode, Testbed, TestbedConfig, clock};
 
 const DEFAULT_NODES: usize = 120;
 const DEFAULT_PODS: usize = 2_000;
 const MIN_NODES: usize = 10;
+/// With the default timeouts, about 80 agents saturate two cores and then suspect each other.
+const MANY_NODES_INIT: &[&str] = &["skein", "init", "--timeout-factor", "6"];
 /// Leaves room below a node's limit of 110 for the pods of the nodes that die.
 const PODS_PER_NODE: usize = 67;
 /// The replicas of one Deployment, each of which has a Service.
@@ -25,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub fn run_many_nodes(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError> {
     let nodes = parse_count(arguments, DEFAULT_NODES, MIN_NODES)?;
-    let (cluster, limits) = form(config, nodes)?;
+    let (cluster, limits) = form(config, nodes, MANY_NODES_INIT)?;
 
     fifty::measure_idle(&cluster)?;
     run_through_failure(&cluster, &limits, config, nodes)
@@ -33,7 +36,7 @@ pub fn run_many_nodes(config: &BenchConfig, arguments: &[String]) -> Result<(), 
 
 pub fn run_many_pods(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError> {
     let pods = parse_count(arguments, DEFAULT_PODS, REPLICAS)?;
-    let (cluster, limits) = form(config, pods.div_ceil(PODS_PER_NODE).max(MIN_NODES))?;
+    let (cluster, limits) = form(config, pods.div_ceil(PODS_PER_NODE).max(MIN_NODES), DEFAULT_INIT)?;
 
     run_through_failure(&cluster, &limits, config, pods)
 }
@@ -50,7 +53,7 @@ fn parse_count(arguments: &[String], default: usize, minimum: usize) -> Result<u
     })
 }
 
-fn form(config: &BenchConfig, nodes: usize) -> Result<(Cluster, Limits), BenchError> {
+fn form(config: &BenchConfig, nodes: usize, init: &[&str]) -> Result<(Cluster, Limits), BenchError> {
     let directory = config.directory.join("large");
     let testbed = Testbed::create(TestbedConfig::new("bench-large", nodes, &directory))?;
     let limits = Limits::impose(&testbed, CAP_PERCENT)?;
@@ -58,7 +61,7 @@ fn form(config: &BenchConfig, nodes: usize) -> Result<(Cluster, Limits), BenchEr
 
     let cluster = Cluster { testbed, image: config.image.clone(), directory };
     fifty::pin_neighbours(cluster.testbed.hosts())?;
-    fifty::measure_formation(&cluster)?;
+    fifty::measure_formation(&cluster, init)?;
     Ok((cluster, limits))
 }
 

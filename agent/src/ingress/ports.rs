@@ -6,6 +6,7 @@ mod sockets;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr};
+use std::num::NonZeroUsize;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,10 +16,9 @@ use api::gateway::is_standard_port;
 use api::keys;
 use api::prefix::Ipv4Net;
 use api::typed::{self, Pod, PodPhase};
-use ingress::{Dialer, Port, Proxy};
+use ingress::{Dialer, Port, Proxy, Workers};
 use nix::sys::resource::{Resource, getrlimit};
 use raft_store::View;
-use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
 use super::acme;
@@ -43,8 +43,8 @@ pub struct Ports {
     /// The IPv4 addresses on which the ports answer, if not on all.
     restricted_to: Option<Vec<Ipv4Net>>,
     ipv6_addresses: Option<Ipv6Addresses>,
-    /// Started for the first Ingress, on a separate runtime so that its load cannot delay the agent.
-    running: Option<(Arc<Proxy>, &'static Runtime)>,
+    /// Started for the first Ingress, on separate threads so that its load cannot delay the agent.
+    running: Option<(Arc<Proxy>, Arc<Workers>)>,
     /// The ports of the Gateways' listeners.
     gateway_ports: BTreeSet<Port>,
     listener_tasks: BTreeMap<Port, JoinHandle<io::Result<()>>>,
@@ -87,7 +87,7 @@ impl Ports {
     pub fn open_or_close(&mut self, view: &View, node_name: &str) -> Listening {
         self.taken_ports.clear();
 
-        let (true, Some((proxy, runtime))) = (self.is_wanted, &self.running) else {
+        let (true, Some((proxy, workers))) = (self.is_wanted, &self.running) else {
             for listener_task in std::mem::take(&mut self.listener_tasks).into_values() {
                 listener_task.abort();
             }
@@ -95,7 +95,6 @@ impl Ports {
         };
 
         proxy.sweep();
-        let _runtime_guard = runtime.enter();
 
         let wanted_ports = &self.gateway_ports | &BTreeSet::from([Port::HTTP, Port::HTTPS]);
         self.listener_tasks.retain(|port, listener_task| {
@@ -121,7 +120,8 @@ impl Ports {
 
             match bind_result {
                 Ok(sockets) => {
-                    self.listener_tasks.insert(port, spawn(sockets.serve(proxy.clone())));
+                    let serving = sockets.serve(proxy.clone(), workers.clone());
+                    self.listener_tasks.insert(port, workers.choose().spawn(serving));
                 }
                 Err(cause) => {
                     let message = format!(
@@ -179,14 +179,14 @@ fn host_port_user(view: &View, node_name: &str, port: u16) -> Option<String> {
     holder.map(|pod| pod.name().into())
 }
 
-fn start(cluster: &Cluster) -> io::Result<(Arc<Proxy>, &'static Runtime)> {
+fn start(cluster: &Cluster) -> io::Result<(Arc<Proxy>, Arc<Workers>)> {
     // A quarter of the descriptors for clients, and a quarter for backends.
     let max_connections = (getrlimit(Resource::RLIMIT_NOFILE)?.0 / 4).min(MAX_CLIENTS) as usize;
     let dialer = Dialer::new(&tls::without_verification().map_err(io::Error::other)?, max_connections);
-    let runtime = tokio::runtime::Builder::new_multi_thread().thread_name("ingress").enable_all().build()?;
+    let workers = Workers::start(std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN))?;
     let proxy = Arc::new(Proxy::new(dialer, acme::challenge_lookup(cluster.store.clone()), max_connections));
     spawn(write_access_log(proxy.clone(), cluster.config.data.join(ACCESS_LOG)));
-    Ok((proxy, Box::leak(Box::new(runtime))))
+    Ok((proxy, Arc::new(workers)))
 }
 
 async fn write_access_log(proxy: Arc<Proxy>, path: PathBuf) {

@@ -1,4 +1,4 @@
-//! The only module of this crate that reads clocks and spawns tasks.
+//! The only module of this crate that reads clocks and, apart from `workers`, spawns tasks.
 
 #![expect(clippy::disallowed_methods, reason = "this is the module that reads clocks and starts tasks")]
 

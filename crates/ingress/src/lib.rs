@@ -38,6 +38,7 @@ mod template;
 mod tests;
 mod totals;
 mod upstream;
+mod workers;
 
 pub use auth::{AuthLocation, AuthServer, Reach};
 pub use listen::{bind, serve};
@@ -47,3 +48,4 @@ pub use routes::{Backend, Lookup, Routes, ServicePort};
 pub use settings::Protocol;
 pub use totals::{Totals, totals};
 pub use upstream::{Address, Dialer, Endpoints};
+pub use workers::{Worker, Workers};

@@ -28,6 +28,7 @@ use crate::port::Port;
 use crate::proxy::Proxy;
 use crate::proxy_protocol::{self, HeaderError};
 use crate::upstream::KEEPALIVE;
+use crate::workers::Workers;
 
 /// The timeout for the handshake, for the next request, and for accepting response data. It exceeds the idle
 /// timeouts of load balancers in front.
@@ -56,8 +57,13 @@ pub fn bind(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     Ok(socket.into())
 }
 
-/// Serves a listener until the future is dropped. Open connections continue after that.
-pub async fn serve(proxy: Arc<Proxy>, listener: std::net::TcpListener, port: Port) -> io::Result<()> {
+/// Serves a listener until the future is dropped. Open connections continue for as long as the workers do.
+pub async fn serve(
+    proxy: Arc<Proxy>,
+    workers: Arc<Workers>,
+    listener: std::net::TcpListener,
+    port: Port,
+) -> io::Result<()> {
     let listener = TcpListener::from_std(listener)?;
     let tls =
         port.has_tls.then(|| acceptor(proxy.clone(), port.number)).transpose().map_err(io::Error::other)?;
@@ -68,10 +74,13 @@ pub async fn serve(proxy: Arc<Proxy>, listener: std::net::TcpListener, port: Por
         };
         let Some(_slot) = CLIENTS.acquire_slot(&proxy.slots, peer.ip()).await else { continue };
 
+        let worker = workers.choose();
+        let Ok(stream) = worker.adopt(stream) else { continue };
+
         let (mut stream, mut entry) = CLIENTS.track(stream, peer.ip());
         let proxy = proxy.clone();
         let tls = tls.clone();
-        clock::spawn(async move {
+        worker.spawn(async move {
             let mut header = None;
             if proxy.expects_proxy_protocol(peer.ip()) {
                 match proxy_protocol::read(&mut stream).await {

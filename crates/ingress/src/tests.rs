@@ -226,7 +226,8 @@ impl TestProxy {
 
         let listener = crate::bind(([127, 0, 0, 1], 0).into()).unwrap();
         let address = listener.local_addr().unwrap();
-        clock::spawn(crate::serve(proxy.clone(), listener, port));
+        let workers = crate::Workers::start(2.try_into().unwrap()).unwrap();
+        clock::spawn(crate::serve(proxy.clone(), workers.into(), listener, port));
 
         TestProxy { proxy, routes: routes.into(), address }
     }

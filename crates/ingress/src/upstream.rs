@@ -4,6 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use api::ingress::PROXY_TTL;
@@ -109,19 +110,36 @@ enum Sender {
     Http2(Arc<http2::SendRequest<Upload>>),
 }
 
+/// A connection in an endpoint's pool.
+struct Pooled {
+    sender: Sender,
+    /// The thread that runs the connection's task.
+    thread: ThreadId,
+    last_used: Instant,
+}
+
+impl Pooled {
+    fn is_usable(&self, now: Instant, max_idle: Duration) -> bool {
+        match &self.sender {
+            Sender::Http1(http1) => http1.is_ready() && now - self.last_used < max_idle,
+            Sender::Http2(http2) => !http2.is_closed() && Arc::strong_count(http2) <= MAX_STREAMS,
+        }
+    }
+}
+
 pub struct Endpoint {
     pub name: Arc<str>,
     address: Address,
     pub protocol: Protocol,
     reach: Option<Arc<Reach>>,
     pub is_lost: AtomicBool,
-    /// The pooled connections, each with the time of its last use.
-    pooled: Mutex<Vec<(Sender, Instant)>>,
+    pooled: Mutex<Vec<Pooled>>,
 }
 
 /// A connection borrowed for one request. It returns to the pool on drop.
 pub struct Lease {
     sender: Option<Sender>,
+    thread: ThreadId,
     endpoint: Arc<Endpoint>,
 }
 
@@ -131,8 +149,12 @@ impl Endpoint {
         Endpoint { name, address, protocol, reach, is_lost: false.into(), pooled: Mutex::default() }
     }
 
-    fn pooled(&self) -> MutexGuard<'_, Vec<(Sender, Instant)>> {
+    fn pooled(&self) -> MutexGuard<'_, Vec<Pooled>> {
         self.pooled.lock()
+    }
+
+    fn add_to_pool(&self, sender: Sender, thread: ThreadId) {
+        self.pooled().push(Pooled { sender, thread, last_used: clock::now() });
     }
 
     pub fn is_dead(&self, dialer: &Dialer) -> bool {
@@ -144,39 +166,40 @@ impl Endpoint {
 
     /// Closes the connections that have been idle for `IDLE_TIMEOUT`.
     pub fn sweep(&self) {
-        self.pooled().retain(|(_, last_used)| last_used.elapsed() < IDLE_TIMEOUT);
+        self.pooled().retain(|connection| connection.last_used.elapsed() < IDLE_TIMEOUT);
     }
 
     /// Takes a pooled connection. An HTTP/1 connection must have been idle for less than `max_idle`.
+    ///
+    /// One of this thread is preferred. That of another is still better than a new one, which a server that serves one
+    /// connection at a time would not accept.
     pub fn take_pooled(self: &Arc<Self>, max_idle: Duration) -> Option<Lease> {
         let mut pooled = self.pooled();
         let now = clock::now();
-        for index in (0..pooled.len()).rev() {
-            let sender = match &mut pooled[index] {
-                (Sender::Http1(http1), _) if http1.is_closed() => None,
-                (Sender::Http2(http2), _) if http2.is_closed() => None,
-                (Sender::Http1(http1), last_used) if http1.is_ready() && now - *last_used < max_idle => {
-                    Some(pooled.remove(index).0)
-                }
-                (Sender::Http2(http2), last_used) if Arc::strong_count(http2) <= MAX_STREAMS => {
-                    *last_used = now;
-                    Some(Sender::Http2(http2.clone()))
-                }
-                _ => continue,
-            };
+        let this_thread = thread::current().id();
 
-            if sender.is_some() {
-                return Some(Lease { sender, endpoint: self.clone() });
-            }
-            pooled.remove(index);
-        }
+        let is_usable = |connection: &Pooled| connection.is_usable(now, max_idle);
+        let own_index =
+            pooled.iter().rposition(|connection| connection.thread == this_thread && is_usable(connection));
+        let index = own_index.or_else(|| pooled.iter().rposition(is_usable))?;
 
-        None
+        let connection = &mut pooled[index];
+        connection.last_used = now;
+        let thread = connection.thread;
+        let sender = match &connection.sender {
+            Sender::Http1(_) => pooled.remove(index).sender,
+            Sender::Http2(http2) => Sender::Http2(http2.clone()),
+        };
+
+        Some(Lease { sender: Some(sender), thread, endpoint: self.clone() })
     }
 
     pub async fn dial(self: &Arc<Self>, dialer: &Dialer) -> io::Result<Lease> {
         // Close idle connections first, because they would block a server that serves one connection at a time.
-        self.pooled().retain(|(sender, _)| !matches!(sender, Sender::Http1(http1) if http1.is_ready()));
+        self.pooled().retain(|connection| match &connection.sender {
+            Sender::Http1(http1) => !http1.is_ready() && !http1.is_closed(),
+            Sender::Http2(http2) => !http2.is_closed(),
+        });
 
         let slot = dialer.slots.clone().acquire_owned().await.map_err(io::Error::other)?;
         let stream = self.connect().await?;
@@ -191,7 +214,8 @@ impl Endpoint {
             self.handshake(stream, slot).await
         };
 
-        Ok(Lease { sender: Some(sender.map_err(io::Error::other)?), endpoint: self.clone() })
+        let sender = sender.map_err(io::Error::other)?;
+        Ok(Lease { sender: Some(sender), thread: thread::current().id(), endpoint: self.clone() })
     }
 
     async fn connect(&self) -> io::Result<TcpStream> {
@@ -236,7 +260,7 @@ impl Endpoint {
             let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
             clock::spawn(async move { (connection.await, slot) });
             let sender = Arc::new(sender);
-            self.pooled().push((Sender::Http2(sender.clone()), clock::now()));
+            self.add_to_pool(Sender::Http2(sender.clone()), thread::current().id());
             return Ok(Sender::Http2(sender));
         }
 
@@ -264,7 +288,44 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         if let Some(sender @ Sender::Http1(_)) = self.sender.take() {
-            self.endpoint.pooled().push((sender, clock::now()));
+            self.endpoint.add_to_pool(sender, self.thread);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Worker, Workers};
+
+    #[tokio::test]
+    async fn pool_prefers_a_connection_of_the_same_thread() {
+        let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = ("127.0.0.1".into(), server.local_addr().unwrap().port());
+        let endpoint =
+            Arc::new(Endpoint::new(EndpointKey { address, protocol: Protocol::default(), reach: None }));
+        let workers = Workers::start(2.try_into().unwrap()).unwrap();
+
+        let connect_on = |worker: &Worker| {
+            let endpoint = endpoint.clone();
+            worker.spawn(async move {
+                let slot = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+                let mut sender = endpoint.handshake(endpoint.connect().await.unwrap(), slot).await.unwrap();
+                let Sender::Http1(http1) = &mut sender else { panic!("the default is HTTP/1") };
+                http1.ready().await.unwrap();
+
+                endpoint.add_to_pool(sender, thread::current().id());
+                thread::current().id()
+            })
+        };
+        let first_worker = workers.choose();
+        let first_thread = connect_on(first_worker).await.unwrap();
+        let second_thread = connect_on(workers.choose()).await.unwrap();
+        assert_ne!(first_thread, second_thread);
+
+        let leases =
+            first_worker.spawn(async move { [IDLE_TIMEOUT; 3].map(|idle| endpoint.take_pooled(idle)) });
+        let threads = leases.await.unwrap().map(|lease| lease.map(|lease| lease.thread));
+        assert_eq!(threads, [Some(first_thread), Some(second_thread), None]);
     }
 }

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
 use std::sync::Arc;
 
 use api::prefix::Ipv4Net;
-use ingress::{Port, Proxy};
+use ingress::{Port, Proxy, Workers};
 
 use crate::config::Ipv6Addresses;
 
@@ -36,13 +36,13 @@ impl Sockets {
     }
 
     /// Serves clients until the future is dropped, or a socket fails.
-    pub async fn serve(self, proxy: Arc<Proxy>) -> io::Result<()> {
-        let ipv4 = ingress::serve(proxy.clone(), self.ipv4, self.port);
+    pub async fn serve(self, proxy: Arc<Proxy>, workers: Arc<Workers>) -> io::Result<()> {
+        let ipv4 = ingress::serve(proxy.clone(), workers.clone(), self.ipv4, self.port);
         let Some(ipv6) = self.ipv6 else { return ipv4.await };
 
         tokio::select! {
             result = ipv4 => result,
-            result = ingress::serve(proxy, ipv6, self.port) => result,
+            result = ingress::serve(proxy, workers, ipv6, self.port) => result,
         }
     }
 }

@@ -477,7 +477,7 @@ fn clock_fault_offsets_only_skein_across_reboots() {
 #[test]
 fn killed_owner_leaks_nothing_and_down_cleans_up() {
     let play = Playground::new();
-    play.assert_refused("up --nodes 0", "1 to 80");
+    play.assert_refused("up --nodes 0", "1 to 120");
     play.run_ok("up --nodes 1");
     play.assert_refused("remove host1", "no other node");
 

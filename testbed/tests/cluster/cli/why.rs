@@ -238,7 +238,11 @@ pub fn common_mistakes_are_explained(world: &World) {
     world.create_namespace(NAMESPACE);
     sh(world, 0, &format!("skein label namespace {NAMESPACE} pod-security.kubernetes.io/enforce=baseline"));
     sh(world, 0, &format!("skein network create {NAMESPACE}"));
-    world.apply(0, &json!({"apiVersion": "v1", "kind": "List", "items": mistakes.objects}));
+
+    // The first pods start meanwhile, so one command for all objects can exceed its timeout on a busy machine.
+    for objects in mistakes.objects.chunks(8) {
+        world.apply(0, &json!({"apiVersion": "v1", "kind": "List", "items": objects}));
+    }
 
     let mut last_differences = Vec::new();
     let outcome = testbed::clock::poll(SETTLE_TIMEOUT, POLL_INTERVAL, || {

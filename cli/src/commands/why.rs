@@ -5,13 +5,13 @@ pub mod report;
 use std::process::ExitCode;
 
 use api::Kind;
-use api::errors::Reason;
 use api::skein_v1::{Diagnosis, Endpoint, Health, Problems, diagnosed_kind};
 use api::typed::{Namespace, Node};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::docker::operations::explain_unknown_route;
 use super::error::if_allowed;
 use super::kubernetes::{lookup, resources};
 use super::{CommandError, Scope, namespace_flag, pods};
@@ -174,10 +174,7 @@ impl Why {
 }
 
 async fn fetch<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, CommandError> {
-    match client.fetch(path).await {
-        Err(error) if error.reason() == Some(Reason::UnknownRoute) => Err(CommandError::OlderAgent),
-        result => Ok(result?),
-    }
+    client.fetch(path).await.map_err(explain_unknown_route)
 }
 
 /// Replaces the list of all kinds, most of which cannot be diagnosed.

@@ -34,6 +34,7 @@ use api::skein_v1::{Endpoint, EvictionResumed, JoinToken, RegistryInfo};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::{Method, Request};
+use raft_store::{Version, View};
 use serde::de::DeserializeOwned;
 use tokio::io::AsyncWriteExt;
 
@@ -47,6 +48,7 @@ use crate::doctor;
 use crate::members::join;
 use crate::monitor::{failover, history};
 use crate::objects::container_requests::Action;
+use crate::objects::no_leader;
 use crate::server::ApiServer;
 use new_containers::{ContainerApi, Options};
 
@@ -392,6 +394,18 @@ async fn create_join_token(cluster: &Cluster, no_voter: bool) -> Reply {
         .map_err(|error| ApiError::Unavailable(error.to_string()))?;
     let address = cluster.identity.member.address.to_string();
     http::reply(201, &JoinToken { address, token: token.to_string() })
+}
+
+/// The newest state, if all nodes support `feature`. `subject` begins the refusal, as in "encryption is".
+async fn view_supporting(cluster: &Cluster, feature: Version, subject: &str) -> Result<View, ApiError> {
+    let view = cluster.store.linearizable_view().await.ok_or_else(no_leader)?;
+    if view.version() < feature {
+        return Err(ApiError::BadRequest(format!(
+            "{subject} available once all nodes are upgraded: see 'skein cluster status'"
+        )));
+    }
+
+    Ok(view)
 }
 
 /// An uploaded file, which is removed on drop, also when the client disconnects.

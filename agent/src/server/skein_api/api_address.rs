@@ -43,12 +43,12 @@ pub async fn get(cluster: &Cluster) -> Reply {
 /// Changes the setting, and waits briefly until the address has a holder.
 pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
     let change: ApiAddressChange = super::read_json(request).await?;
-    let view = cluster.store.linearizable_view().await.ok_or_else(no_leader)?;
-    if view.version() < features::API_ADDRESS {
-        return Err(ApiError::BadRequest(
-            "an API address and extra certificate names are available once all nodes are upgraded: see 'skein cluster status'".into(),
-        ));
-    }
+    let view = super::view_supporting(
+        cluster,
+        features::API_ADDRESS,
+        "an API address and extra certificate names are",
+    )
+    .await?;
 
     let new_setting = apply_change(cluster, &view, change).map_err(ApiError::BadRequest)?;
     let write = TransactionBuilder::new()

@@ -49,13 +49,7 @@ pub async fn set(cluster: &Cluster, request: Request<Incoming>) -> Reply {
     let configuration = Configuration::from_document(&read_json(request).await?)
         .map_err(|error| ApiError::BadRequest(error.to_string()))?;
 
-    let view = cluster.store.linearizable_view().await.ok_or_else(no_leader)?;
-    if view.version() < features::OIDC {
-        return Err(ApiError::BadRequest(
-            "signing in with a provider is available once all nodes are upgraded: see 'skein cluster status'"
-                .into(),
-        ));
-    }
+    let view = super::view_supporting(cluster, features::OIDC, "signing in with a provider is").await?;
 
     let old_settings = Settings::from_view(&view);
     let issuers = configuration.jwt.iter().map(|authenticator| &authenticator.issuer);

@@ -29,12 +29,7 @@ pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
 
     let mut attempts = Attempts::default();
     while attempts.next().await.is_some() {
-        let view = cluster.store.linearizable_view().await.ok_or_else(no_leader)?;
-        if view.version() < features::ENCRYPTION {
-            return Err(ApiError::BadRequest(
-                "encryption is available once all nodes are upgraded: see 'skein cluster status'".into(),
-            ));
-        }
+        let view = super::view_supporting(cluster, features::ENCRYPTION, "encryption is").await?;
 
         let old_setting = encryption::setting(&view);
         let new_setting =

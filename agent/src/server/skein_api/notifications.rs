@@ -131,14 +131,7 @@ async fn current_view(keys: &KeyAccess) -> Result<View, ApiError> {
 }
 
 async fn upgraded_view(keys: &KeyAccess) -> Result<View, ApiError> {
-    let view = current_view(keys).await?;
-    if view.version() < features::NOTIFICATIONS {
-        return Err(ApiError::BadRequest(
-            "notifications are available once all nodes are upgraded: see 'skein cluster status'".into(),
-        ));
-    }
-
-    Ok(view)
+    super::view_supporting(&keys.cluster, features::NOTIFICATIONS, "notifications are").await
 }
 
 async fn find_receiver(keys: &KeyAccess, name: &str) -> Result<Receiver, ApiError> {

@@ -11,21 +11,14 @@ use raft_store::View;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::members::eviction_pause;
-use crate::objects::{no_leader, write_error};
+use crate::objects::write_error;
 use crate::server::http::{self, Reply};
 use crate::store::TransactionBuilder;
 
 const VALID_DELAY_SECONDS: std::ops::RangeInclusive<u64> = 1..=86_400;
 
 async fn upgraded_view(cluster: &Cluster) -> Result<View, ApiError> {
-    let view = cluster.store.linearizable_view().await.ok_or_else(no_leader)?;
-    if view.version() < features::HEALING {
-        return Err(ApiError::BadRequest(
-            "rebalancing is available once all nodes are upgraded: see 'skein cluster status'".into(),
-        ));
-    }
-
-    Ok(view)
+    super::view_supporting(cluster, features::HEALING, "rebalancing is").await
 }
 
 pub async fn status(cluster: &Cluster) -> Reply {

@@ -15,12 +15,10 @@ use api::errors::ApiError;
 use api::kinds::Kind;
 use api::skein_v1::pruning::is_gone_or_needed;
 pub use api::skein_v1::pruning::{Pruned, PrunedImages, PrunedVolumes};
-use api::{Object, keys};
 use raft_store::View;
 
 use crate::access::{Attributes, Caller, Deletion};
 use crate::objects::{Freshness, Objects, Target};
-use crate::store::shared_object;
 
 /// The field manager of the objects that are written here.
 const FIELD_MANAGER: &str = "skein";
@@ -89,8 +87,4 @@ impl Context<'_> {
         }
         result
     }
-}
-
-pub(crate) fn stored_object(view: &View, kind: &Kind, namespace: &str, name: &str) -> Option<Arc<Object>> {
-    shared_object(view.get(keys::object(kind, namespace, name).as_bytes())?)
 }

@@ -37,7 +37,8 @@ use crate::mesh::Mesh;
 use crate::timing;
 use deadline::Deadline;
 pub use decode::{
-    decode_object, get, get_json, list, list_shared, read_json, read_object, read_unversioned, shared_object,
+    decode_object, get, get_json, get_shared, list, list_shared, read_json, read_object, read_unversioned,
+    shared_object,
 };
 use forward::Forwarder;
 use full_disks::FullDisks;

@@ -37,9 +37,8 @@ use crate::identity::roster;
 use crate::images::Images;
 use crate::mesh::wire::{Request, Response};
 use crate::objects::{Freshness, Objects};
-use crate::store::{Attempts, Subscription};
+use crate::store::{Attempts, Subscription, get_shared};
 use crate::volumes::{self, jobs::Remove};
-use record::get_object;
 pub use source::serve;
 use target::Target;
 
@@ -273,7 +272,7 @@ async fn remove_discarded_directories(mover: &Mover, record: &VolumeMove, paths:
             let moved =
                 record.volumes.iter().find(|moved| [&moved.from_path, &moved.to_path].contains(&path));
             if let Some(volume) =
-                moved.and_then(|moved| get_object(&view, PersistentVolume::KIND, "", &moved.volume))
+                moved.and_then(|moved| get_shared(&view, PersistentVolume::KIND, "", &moved.volume))
             {
                 let message = format!("{path} on {}: {error}", cluster.name());
                 Report::warning(PersistentVolume::KIND, &volume, "VolumeFailedDelete", &message)
@@ -302,7 +301,7 @@ impl Observer<'_> {
 
         let record = moves::get(&view, self.id).filter(|record| !record.is_closed)?;
         for (since, name) in self.absent_since.iter_mut().zip([&record.from, &record.to]) {
-            let is_up = get_object(&view, Node::KIND, "", name)
+            let is_up = get_shared(&view, Node::KIND, "", name)
                 .is_some_and(|node| Health::of(&node) == Health::Healthy);
             *since = if is_up { None } else { Some(since.unwrap_or(now)) };
         }

@@ -13,14 +13,14 @@ use docker_compat::image;
 use raft_store::View;
 use serde_json::{Map, Value};
 
-use super::{Context, Pruned, PrunedImages, stored_object};
+use super::{Context, Pruned, PrunedImages};
 use crate::clock;
 use crate::disks::pinned;
 use crate::images;
 use crate::images::{ImageError, Images};
 use crate::objects::references::{self, Reference};
 use crate::objects::{Freshness, Objects, Target, holds, state_conflict, write_error};
-use crate::store::{Attempts, TransactError, TransactionBuilder, list_shared};
+use crate::store::{Attempts, TransactError, TransactionBuilder, get_shared, list_shared};
 
 /// How long to wait for an image's configuration, which another node may hold.
 const CONFIG_TIMEOUT: Duration = Duration::from_secs(2);
@@ -201,7 +201,7 @@ impl UnusedImages {
                 && digest_of(record) == digest_of(candidate)
         };
         let is_stored =
-            stored_object(view, Image::KIND, "", candidate.name()).is_some_and(|record| is_same(&record));
+            get_shared(view, Image::KIND, "", candidate.name()).is_some_and(|record| is_same(&record));
         if !is_stored || !self.records.iter().any(is_same) {
             return Err(state_conflict(format!("image {name} was replaced or taken into use")));
         }

@@ -15,12 +15,12 @@ use docker_compat::{engine, labels};
 use raft_store::View;
 use serde_json::{Value, json};
 
-use super::{Context, Pruned, Scope, stored_object};
+use super::{Context, Pruned, Scope};
 use crate::clock;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::references::{self, USER_KINDS};
 use crate::objects::{Target, WriteOptions, Written, network};
-use crate::store::list_shared;
+use crate::store::{get_shared, list_shared};
 
 /// The fields by which a list of networks can be filtered.
 pub const FILTERS: [&str; 6] = ["name", "label", "id", "driver", "type", "dangling"];
@@ -39,7 +39,7 @@ pub fn find(view: &View, name_or_id: &str) -> Result<Object, ApiError> {
 
 /// The ID of the network with this name.
 pub fn id(view: &View, name: &str) -> Option<String> {
-    match stored_object(view, Network::KIND, "", name) {
+    match get_shared(view, Network::KIND, "", name) {
         Some(network) => Some(api::containers::id(&network.0)),
         None => Predefined::find(name).map(|network| network.id().into()),
     }

@@ -23,11 +23,11 @@ use raft_store::View;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Context, PrunedVolumes, Scope, is_gone_or_needed, stored_object};
+use super::{Context, PrunedVolumes, Scope, is_gone_or_needed};
 use crate::clock;
 use crate::objects::unused_claims::ClaimUsers;
 use crate::objects::{Target, WriteOptions, replicated, state_conflict};
-use crate::store::list_shared;
+use crate::store::{get_shared, list_shared};
 
 /// The fields by which volumes can be filtered.
 pub const FILTERS: [&str; 5] = ["name", "label", "label!", "dangling", "driver"];
@@ -51,8 +51,7 @@ struct CreateRequest {
 
 /// The claim of the volume with this name.
 pub fn find(cx: Context<'_>, view: &View, name: &str) -> Result<Arc<Object>, ApiError> {
-    let claim =
-        names::of_object(name).ok().and_then(|claim| stored_object(view, CLAIM, cx.namespace, &claim));
+    let claim = names::of_object(name).ok().and_then(|claim| get_shared(view, CLAIM, cx.namespace, &claim));
     claim.ok_or_else(|| ApiError::NotFound { resource: CLAIM.resource(), name: name.into() })
 }
 
@@ -105,7 +104,7 @@ fn describe_storage(cx: Context<'_>, view: &View, claim: &Object) -> Value {
 }
 
 fn bound_volume(view: &View, claim: &Object) -> Option<Arc<Object>> {
-    stored_object(view, PersistentVolume::KIND, "", PersistentVolumeClaim::of(claim).spec().volume_name())
+    get_shared(view, PersistentVolume::KIND, "", PersistentVolumeClaim::of(claim).spec().volume_name())
 }
 
 fn driver_of(view: &View, claim: &Object) -> Driver {
@@ -279,7 +278,7 @@ pub async fn ensure(cx: Context<'_>, view: &View, volume: &VolumeRequest) -> Res
     cx.require("create", Target { kind: CLAIM, namespace: cx.namespace, name: "" }).await?;
 
     if volume.driver == Driver::Replicated {
-        let class = stored_object(view, StorageClass::KIND, "", replication::CLASS);
+        let class = get_shared(view, StorageClass::KIND, "", replication::CLASS);
         driver::check_cluster(view.members().voters.len(), class.as_deref()).map_err(ApiError::BadRequest)?;
     }
 
@@ -396,7 +395,7 @@ async fn remove_claim(cx: Context<'_>, claim: &Object) -> Result<(), ApiError> {
 /// Returns whether a terminating claim has disappeared in time.
 async fn wait_until_gone(cx: Context<'_>, claim: &Object) -> bool {
     let is_gone = |view: &View| {
-        stored_object(view, CLAIM, claim.namespace(), claim.name())
+        get_shared(view, CLAIM, claim.namespace(), claim.name())
             .is_none_or(|current| current.uid() != claim.uid())
     };
 

@@ -63,6 +63,11 @@ pub fn shared_object(entry: &Entry) -> Option<Arc<Object>> {
     CACHE.get(entry, || read_object(entry).map(Arc::new))
 }
 
+/// Like [`get`], but shared with other readers.
+pub fn get_shared(view: &View, kind: &Kind, namespace: &str, name: &str) -> Option<Arc<Object>> {
+    shared_object(view.get(keys::object(kind, namespace, name).as_bytes())?)
+}
+
 /// Like [`list`], but shared with other readers.
 pub fn list_shared(view: &View, kind: &Kind, namespace: Option<&str>) -> Vec<Arc<Object>> {
     view.prefix(keys::prefix(kind, namespace).as_bytes(), None).filter_map(shared_object).collect()

@@ -10,17 +10,16 @@ use control::moves::successor::{self, Preparation};
 use raft_store::View;
 use tracing::debug;
 
-use super::record::get_object;
 use crate::clock;
 use crate::cluster::Cluster;
-use crate::store::TransactionBuilder;
+use crate::store::{TransactionBuilder, get_shared};
 use crate::volumes::replicated;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The directory with the data of a replicated PersistentVolume. It must never be created.
 pub fn data_path(cluster: &Cluster, volume: &str) -> Result<PathBuf, String> {
-    let stored = get_object(&cluster.store.view(), PersistentVolume::KIND, "", volume);
+    let stored = get_shared(&cluster.store.view(), PersistentVolume::KIND, "", volume);
     let stored = stored.ok_or_else(|| format!("the PersistentVolume {volume} was deleted"))?;
 
     replicated::data_path(cluster, &stored)

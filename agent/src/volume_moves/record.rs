@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::errors::ApiError;
-use api::kinds::Kind;
 use api::skein_v1::{MovePhase, VolumeMove};
 use api::typed::{Node, PersistentVolume, PersistentVolumeClaim};
 use api::{Object, keys};
@@ -16,15 +15,11 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::Report;
 use crate::objects::write_error;
-use crate::store::{TransactError, TransactionBuilder, shared_object};
+use crate::store::{TransactError, TransactionBuilder, get_shared, shared_object};
 
 /// How long clients can still read the result of a closed move.
 const RESULT_TTL: Duration = Duration::from_secs(600);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-
-pub fn get_object(view: &View, kind: &Kind, namespace: &str, name: &str) -> Option<Arc<Object>> {
-    shared_object(view.get(keys::object(kind, namespace, name).as_bytes())?)
-}
 
 pub fn contention_error() -> ApiError {
     ApiError::Unavailable("the volume kept changing during the request: try again".into())
@@ -58,7 +53,7 @@ pub async fn write(
         }
 
         for moved_volume in &record.volumes {
-            let claim = get_object(view, PersistentVolumeClaim::KIND, &record.namespace, &moved_volume.claim);
+            let claim = get_shared(view, PersistentVolumeClaim::KIND, &record.namespace, &moved_volume.claim);
             reports.extend(claim.and_then(|claim| phase_event(view, record, &claim)));
         }
     }
@@ -147,7 +142,7 @@ fn phase_event(view: &View, record: &VolumeMove, claim: &Object) -> Option<Repor
         (MovePhase::Moved, false) => normal("Moved", format!("Moved the volume from {from} to {to}")),
         (MovePhase::Moved, true) => normal("Restored", format!("Restored the volume on {to}")),
         (MovePhase::Failed, is_restore) => {
-            let node = get_object(view, Node::KIND, "", from);
+            let node = get_shared(view, Node::KIND, "", from);
             let hint = if node.is_some_and(|node| Node::of(&node).spec().unschedulable()) {
                 ", which is cordoned: stopped pods start again once it is uncordoned"
             } else {

@@ -14,7 +14,6 @@ use runtime::state::ContainerStatus;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use super::jobs::{SendVolume, unreadable_message};
-use super::record::get_object;
 use super::{Mover, mounts, replacements, stream, tree};
 use crate::clock;
 use crate::cluster::Cluster;
@@ -22,6 +21,7 @@ use crate::mesh::wire;
 use crate::objects::Target;
 use crate::objects::delete::DeleteOptions;
 use crate::pods::{claims, plan};
+use crate::store::get_shared;
 use crate::volumes;
 use crate::volumes::jobs::Prepare;
 
@@ -102,7 +102,7 @@ fn locate(
     });
     let moved_volume =
         record.ok_or(refusal)?.volumes.into_iter().find(|moved_volume| moved_volume.volume == volume);
-    let persistent_volume = get_object(view, PersistentVolume::KIND, "", volume).ok_or(refusal)?;
+    let persistent_volume = get_shared(view, PersistentVolume::KIND, "", volume).ok_or(refusal)?;
 
     let moved_volume = moved_volume.ok_or(refusal)?;
     if moved_volume.is_from_replicated() {
@@ -174,7 +174,7 @@ async fn is_in_use(mover: &Mover, record: &VolumeMove) -> bool {
     let local_pods = mover.runtime.pods().await;
     let view = mover.cluster.store.view();
     local_pods.iter().any(|state| {
-        let stored_pod = get_object(&view, Pod::KIND, &state.spec.namespace, &state.spec.name);
+        let stored_pod = get_shared(&view, Pod::KIND, &state.spec.namespace, &state.spec.name);
         let stored_pod = stored_pod.filter(|pod| pod.uid() == state.spec.uid.as_str());
         let has_ended = stored_pod.as_ref().is_some_and(|pod| !pod.is_deleting() && plan::is_terminal(pod));
         let is_active =

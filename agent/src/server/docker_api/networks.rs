@@ -14,9 +14,10 @@ use serde_json::{Value, json};
 use super::{
     Call, Failure, Outcome, empty_response, invalid, json_ok, no_route, read_json, removed_or_failure, target,
 };
-use crate::docker::{endpoints, networks, stored_object};
+use crate::docker::{endpoints, networks};
 use crate::objects::references;
 use crate::server::http;
+use crate::store::get_shared;
 
 /// Clients recognize a missing network by these words.
 fn to_failure(error: ApiError) -> Failure {
@@ -33,7 +34,7 @@ pub(super) fn find(view: &View, name_or_id: &str) -> Outcome<Object> {
 /// The warnings about the networks of a new container.
 pub(super) fn warnings(view: &View, pod: &Object) -> Vec<String> {
     let warning = |name: &String| {
-        let network = stored_object(view, Network::KIND, "", name)?;
+        let network = get_shared(view, Network::KIND, "", name)?;
         Some(format!("network {name}: {}", network.annotation(network::WARNINGS_ANNOTATION)?))
     };
     references::networks(Pod::KIND, pod).iter().filter_map(warning).collect()

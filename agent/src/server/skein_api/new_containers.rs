@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use crate::access::{Attributes, Caller};
 use crate::clock;
 use crate::docker::images::details;
-use crate::docker::{Context, Scope, stored_object, volumes};
+use crate::docker::{Context, Scope, volumes};
 use crate::objects::guards::list_shared;
 use crate::objects::{
     Freshness, Target, WriteOptions, Written, container_claims, holds, references, state_conflict,
@@ -30,6 +30,7 @@ use crate::objects::{
 use crate::server::ApiServer;
 use crate::server::docker_api::socket::DOCKER_SOCKET_PATHS;
 use crate::server::path::Query;
+use crate::store::get_shared;
 use crate::volumes::jobs::Resolve;
 use crate::volumes::run_query_job;
 
@@ -231,7 +232,7 @@ impl ContainerApi<'_> {
     /// The name of the network with this name or ID. A caller who may not list networks learns of none.
     fn network_name(&self, view: &View, name_or_id: &str) -> Result<String, String> {
         if name_or_id.is_empty() {
-            let namespace = stored_object(view, Namespace::KIND, "", self.namespace);
+            let namespace = get_shared(view, Namespace::KIND, "", self.namespace);
             return Ok(namespace.as_deref().and_then(network::named_by).unwrap_or(network::DEFAULT).into());
         }
 
@@ -307,8 +308,8 @@ impl ContainerApi<'_> {
         }
 
         for name in references::networks(Pod::KIND, &translation.pod) {
-            if stored_object(old_view, Network::KIND, "", &name).is_some()
-                && stored_object(new_view, Network::KIND, "", &name).is_none()
+            if get_shared(old_view, Network::KIND, "", &name).is_some()
+                && get_shared(new_view, Network::KIND, "", &name).is_none()
             {
                 return Some(format!("network {name}"));
             }
@@ -339,7 +340,7 @@ impl ContainerApi<'_> {
     pub async fn inspect(&self, name: &str) -> Result<Value, ApiError> {
         let target = Target { kind: Pod::KIND, namespace: self.namespace, name };
         let view = self.server.objects.view(Freshness::Linearizable).await?;
-        let pod = stored_object(&view, Pod::KIND, self.namespace, name).ok_or_else(|| target.not_found())?;
+        let pod = get_shared(&view, Pod::KIND, self.namespace, name).ok_or_else(|| target.not_found())?;
         Ok(self.describe(&view, &pod).await)
     }
 
@@ -402,7 +403,7 @@ fn require_platform(view: &View, pod: &mut Object, platform: &str) -> Result<(),
         _ => return Err(format!("--platform {platform} is not supported: use linux/amd64 or linux/arm64")),
     };
 
-    let node = stored_object(view, Node::KIND, "", Pod::of(pod).spec().node_name());
+    let node = get_shared(view, Node::KIND, "", Pod::of(pod).spec().node_name());
     match node.as_ref().and_then(|node| node.label(ARCHITECTURE_LABEL)) {
         Some(node_architecture) if node_architecture != architecture => Err(format!(
             "--platform {platform}: the node is linux/{node_architecture}, and skein does not emulate; choose another with '--node any'"

@@ -85,10 +85,11 @@ async fn exec(runtime: &Runtime, target: &Target) -> Result<(), String> {
     }
 
     let [stdout, stderr] = output.await;
-    Err(format!(
-        "the command exited with code {code}: {}",
-        format!("{} {}", stdout.trim(), stderr.trim()).trim()
-    ))
+    let output = format!("{} {}", stdout.trim(), stderr.trim());
+    match output.trim() {
+        "" => Err(format!("the command exited with code {code}")),
+        output => Err(format!("the command exited with code {code}: {output}")),
+    }
 }
 
 /// Runs a command in a container. Returns its exit code, and then the beginnings of both outputs.

@@ -150,6 +150,16 @@ impl PodPaths {
     pub fn oci_root(&self) -> PathBuf {
         oci_root(&self.run)
     }
+
+    /// Where the built-in runtime, crun and runc keep the state of an attempt.
+    pub fn oci_state(&self, name: &ContainerName, attempt: u32) -> PathBuf {
+        self.oci_root().join(oci_id(name, attempt))
+    }
+}
+
+/// The ID by which the OCI runtime knows an attempt.
+pub(crate) fn oci_id(name: &ContainerName, attempt: u32) -> String {
+    format!("{name}-{attempt}")
 }
 
 /// The `--root` directory that the shim passes to the OCI runtime.

@@ -74,7 +74,10 @@ impl Runtime {
         match pod.container(&spec.name).map(|state| state.status) {
             Some(ContainerStatus::Running(_)) => return Err(StartError::Running),
             // A copy after a failed start leaves a directory without a record.
-            None if !pod.paths.container(&spec.name, 0).data.exists() => {}
+            None if !pod.paths.container(&spec.name, 0).data.exists() => {
+                // The shim still has a rolled-back attempt that the OCI runtime failed to delete.
+                delete_from_shim(&self.inner, &pod, &spec.name).await;
+            }
             _ => {
                 pod.copies.wait_or_interrupt(COPY_GRACE).await;
                 discard(&self.inner, &pod, &spec.name, spec.keeps_files).await?;
@@ -293,6 +296,10 @@ async fn create_and_start(
     let task_spec = spec.clone();
     let task_pod = Arc::clone(pod);
     let prepare::Prepared { late: late_binds, devices } = blocking(move || {
+        // A failed start is retried under the same ID, which the OCI runtime refuses while it has state for it.
+        files::remove_tree(&task_pod.paths.oci_state(&task_spec.name, task_spec.attempt))
+            .map_err(prepare::failed_to("remove the OCI runtime's state of a failed start"))?;
+
         image_volumes::record(&task_pod, &task_spec)
             .map_err(prepare::failed_to("record the volumes' images"))?;
         prepare::prepare(&task_inner, &pod_spec, &task_spec, target_pid)
@@ -415,23 +422,28 @@ async fn discard(
     name: &ContainerName,
     keeps_files: bool,
 ) -> Result<(), PrepareError> {
-    if let Some(shim) = pod.shim() {
-        let task_inner = Arc::clone(inner);
-        let uid = pod.spec().uid;
-        let task_name = name.clone();
-        blocking(move || task_inner.cgroups.remove_nested(&uid, &task_name)).await;
-
-        let call = Call::Delete { name: name.clone(), limit_ms: inner.timeout_ms() };
-        match shim.call(call).await {
-            Ok(_) | Err(ShimError::Refused(Refusal::UnknownContainer) | ShimError::Gone) => {}
-            Err(error) => {
-                tracing::warn!(container = %name, %error, "the OCI runtime failed to delete a container")
-            }
-        }
-    }
+    delete_from_shim(inner, pod, name).await;
 
     let inner = Arc::clone(inner);
     let spec = pod.spec();
     let name = name.clone();
     blocking(move || prepare::discard(&inner, &spec, &name, keeps_files)).await
+}
+
+/// Frees a container's name in the shim. If the OCI runtime fails, the shim keeps an attempt whose process is alive.
+async fn delete_from_shim(inner: &Arc<Inner>, pod: &Pod, name: &ContainerName) {
+    let Some(shim) = pod.shim() else { return };
+
+    let task_inner = Arc::clone(inner);
+    let uid = pod.spec().uid;
+    let task_name = name.clone();
+    blocking(move || task_inner.cgroups.remove_nested(&uid, &task_name)).await;
+
+    let call = Call::Delete { name: name.clone(), limit_ms: inner.timeout_ms() };
+    match shim.call(call).await {
+        Ok(_) | Err(ShimError::Refused(Refusal::UnknownContainer) | ShimError::Gone) => {}
+        Err(error) => {
+            tracing::warn!(container = %name, %error, "the OCI runtime failed to delete a container")
+        }
+    }
 }

@@ -17,7 +17,7 @@ use super::viewers::Viewers;
 use crate::cgroup::was_oom_killed;
 use crate::clock::{self, Timestamp};
 use crate::logs;
-use crate::paths::MESSAGE_FILE;
+use crate::paths::{MESSAGE_FILE, oci_id};
 use crate::state::{Exit, Started};
 use images::durable;
 
@@ -108,7 +108,7 @@ impl Container {
 
     /// The container's ID in the OCI runtime. It is unique per attempt, so leftover state never conflicts.
     pub fn id(&self) -> String {
-        format!("{}-{}", self.create.name, self.create.attempt)
+        oci_id(&self.create.name, self.create.attempt)
     }
 
     pub fn is_running(&self) -> bool {

@@ -390,7 +390,7 @@ impl Server {
         });
 
         if let (Err(_), OperationKind::Delete { name }) = (&answer, &operation.kind) {
-            // The ID is never reused, so any state that the runtime left behind is harmless.
+            // The agent removes any state that the runtime left behind before it reuses the ID.
             self.containers.retain(|other_name, container| other_name != name || container.is_running());
         }
 

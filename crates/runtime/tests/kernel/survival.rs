@@ -258,6 +258,44 @@ fn hanging_runtime_call_is_killed() {
     });
 }
 
+/// While the file `$0.hangs` names an operation, that one hangs after its work, and `delete` fails.
+const OVERLOADED_RUNTIME: &str = r#"#!/bin/sh
+operation=$7
+[ -e "$0.hangs" ] || exec "$0.real" oci "$@"
+[ "$operation" != delete ] || exit 1
+"$0.real" oci "$@" || exit
+[ "$operation" != "$(cat "$0.hangs")" ] || exec sleep 1000
+"#;
+
+#[test]
+fn timed_out_start_with_a_failed_rollback_can_be_retried() {
+    on_host(async |host| {
+        let program = host.dir.join("overloaded");
+        let hang_file = program.with_extension("hangs");
+        std::fs::write(&program, OVERLOADED_RUNTIME).unwrap();
+        std::fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+        std::os::unix::fs::symlink(&host.config.executable, program.with_extension("real")).unwrap();
+
+        host.kill_agent();
+        host.config.oci_runtime = runtime::OciRuntime::Program(program);
+        host.config.operation_timeout = stretch(Duration::from_secs(3));
+        host.open().await.unwrap();
+
+        for operation in ["create", "start"] {
+            let uid = host.create_pod(operation).await;
+            std::fs::write(&hang_file, operation).unwrap();
+            let result =
+                host.runtime().start_container(&uid, host.shell_spec("main", "exec sleep 1000")).await;
+            let message = result.unwrap_err().to_string();
+            assert!(message.contains(&format!("did not finish {operation}")), "{message}");
+
+            std::fs::remove_file(&hang_file).unwrap();
+            let exit = host.run(&uid, host.shell_spec("main", "exit 4")).await;
+            assert_eq!(exit.code, 4, "after a timeout of {operation}");
+        }
+    });
+}
+
 #[test]
 fn a_stopped_shim_cannot_hold_up_removal() {
     on_host(async |host| {

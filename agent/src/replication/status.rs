@@ -65,7 +65,8 @@ fn link(connection: &Fields<'_>, peer: Option<Fields<'_>>, device: Option<Fields
     let number = |fields: &Fields<'_>, key| fields.get(key).and_then(|text| text.parse::<u64>().ok());
     let size = device.and_then(|device| number(&device, "size")).unwrap_or(0);
     let missing = number(&peer, "out-of-sync").unwrap_or(size);
-    let percent = (size.saturating_sub(missing) * 100).checked_div(size).unwrap_or(0).min(99);
+    let synced = u128::from(size.saturating_sub(missing));
+    let percent = (synced * 100).checked_div(u128::from(size)).unwrap_or(0).min(99);
 
     Ok(Link::Connected(Peer {
         role: role(required(connection, "role")?)?,
@@ -117,6 +118,14 @@ exists -
 
         assert_eq!(parse(SYNCING, "v").unwrap(), Some(expected));
         assert_eq!(parse(SYNCING, "other").unwrap(), None);
+    }
+
+    #[test]
+    fn progress_of_the_largest_size_does_not_overflow() {
+        let output = SYNCING.replace("65536", &u64::MAX.to_string());
+        let link = parse(&output, "v").unwrap().unwrap().link;
+
+        assert!(matches!(link, Link::Connected(Peer { sync_percent: Some(99), .. })));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! An archive is not trusted, but the files are: unlike the code in `images`, this does not guard against a process
 //! that changes them meanwhile.
 
+use std::cell::Cell;
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -11,6 +12,9 @@ use std::path::{Component, Path, PathBuf};
 use tar::{EntryType, Header};
 
 use crate::ignore::Ignore;
+
+/// The `tar` crate reads an entry's long name and attributes into memory, whatever their size.
+const MAX_HEADER_BYTES: u64 = 1 << 20;
 
 /// The files of a future archive. Sockets, devices and named pipes are left out, and no symbolic link is followed.
 #[derive(Default)]
@@ -132,16 +136,41 @@ fn with_path(path: &Path) -> impl Fn(io::Error) -> io::Error {
 /// itself. No symbolic link is followed, and no file becomes setuid.
 pub fn extract(archive: impl Read, directory: &Path, name: &Path, keeps_owners: bool) -> io::Result<()> {
     let destination = Destination { directory, name };
-    let mut archive = tar::Archive::new(archive);
+    let budget = Cell::new(MAX_HEADER_BYTES);
+    let mut archive = tar::Archive::new(LimitedReader { inner: archive, budget: &budget });
     archive.set_preserve_ownerships(keeps_owners);
 
     for entry in archive.entries()? {
         let mut entry = entry?;
         let path = entry.path()?.into_owned();
+
+        // The content is streamed, so it needs no limit.
+        budget.set(u64::MAX);
         destination.extract_entry(&mut entry, &path).map_err(with_path(&path))?;
+        budget.set(MAX_HEADER_BYTES);
     }
 
     Ok(())
+}
+
+/// Fails once more bytes are read than its budget allows.
+struct LimitedReader<'a, R> {
+    inner: R,
+    budget: &'a Cell<u64>,
+}
+
+impl<R: Read> Read for LimitedReader<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.inner.read(buffer)?;
+        let remaining = self.budget.get().checked_sub(length as u64).ok_or_else(|| {
+            io::Error::other(format!(
+                "an entry has a name or attributes larger than {MAX_HEADER_BYTES} bytes"
+            ))
+        })?;
+
+        self.budget.set(remaining);
+        Ok(length)
+    }
 }
 
 struct Destination<'a> {
@@ -271,6 +300,27 @@ mod tests {
         assert_eq!(fs::read(top.join("docs/keep")).unwrap(), b"docs/keep");
         assert_eq!(fs::read_link(top.join("link")).unwrap(), Path::new("../elsewhere"));
         assert_eq!(top.join("run").metadata().unwrap().mode() & 0o7777, 0o750);
+    }
+
+    #[test]
+    fn names_and_attributes_are_limited_but_content_is_not() {
+        let extract_large = |kind| {
+            let size = 2 * MAX_HEADER_BYTES;
+            let mut header = Header::new_gnu();
+            header.set_entry_type(kind);
+            header.set_size(size);
+
+            let mut archive = tar::Builder::new(Vec::new());
+            archive.append_data(&mut header, "a", io::repeat(b'a').take(size)).unwrap();
+
+            let directory = tempfile::tempdir().unwrap();
+            extract(&archive.into_inner().unwrap()[..], directory.path(), Path::new("."), false)
+        };
+
+        extract_large(EntryType::Regular).unwrap();
+        for kind in [EntryType::GNULongName, EntryType::GNULongLink, EntryType::XHeader] {
+            assert!(extract_large(kind).unwrap_err().to_string().contains("larger than"), "{kind:?}");
+        }
     }
 
     /// An archive of empty entries with a type, a literal name and a link target.

@@ -3,6 +3,11 @@
 //! The wire decoder accepts only types that are listed here (`wire::Fuzzed`). A decoder must not panic, and
 //! whatever it accepts must survive a round trip.
 
+mod admission;
+mod envelope;
+mod settings;
+mod system_output;
+
 use raft_store::consistency::Marks;
 use raft_store::{
     Command, Compare, Expect, Key, NodeId, Op, Outcome, Refusal, Revision, SessionId, Transaction,
@@ -63,6 +68,10 @@ decoders! {
         ("provider-document", provider_documents, check_provider_document);
         ("gossip-packet", gossip_packets, check_gossip_packet);
         ("gossip-knowledge", gossip_states, check_gossip_state);
+        ("gossip-envelope", envelope::seeds, envelope::check);
+        ("admission-cel", admission::seeds, admission::check);
+        ("user-settings", settings::seeds, settings::check);
+        ("system-output", system_output::seeds, system_output::check);
     }
 }
 

@@ -11,7 +11,7 @@ pub(crate) mod file_system;
 pub(crate) mod files;
 mod images;
 mod monitor;
-mod status;
+pub(crate) mod status;
 pub(crate) mod teardown;
 mod users;
 mod worker;

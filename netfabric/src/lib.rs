@@ -20,6 +20,8 @@ pub mod drill;
 pub mod encryption;
 pub(crate) mod fabric;
 pub(crate) mod firewall;
+#[doc(hidden)]
+pub mod fuzzing;
 mod kernel;
 pub mod listener;
 pub(crate) mod net;

@@ -1,5 +1,7 @@
 //! Fuzz targets for this crate's decoders. Archives and layers are unpacked into temporary directories.
 
+mod user_archive;
+
 use serde_json::json;
 
 use crate::build::{Draft, StagePlan};
@@ -19,6 +21,7 @@ pub const TARGETS: &[Target] = &[
     ("image-config", configs, check_config),
     ("image-archive", archives, check_archive),
     ("image-layer", layers, check_layer),
+    ("user-archive", user_archive::seeds, user_archive::check),
     ("dockerfile", dockerfiles, check_dockerfile),
 ];
 

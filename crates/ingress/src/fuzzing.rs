@@ -5,6 +5,7 @@ mod routes;
 
 use api::manifest::fuzzing::Target;
 
+use crate::acme::dns;
 use crate::framing::{Framing, MAX_HEAD_BYTES};
 use crate::proxy_protocol::{Parsed, V2_SIGNATURE, parse};
 
@@ -13,6 +14,7 @@ pub const TARGETS: &[Target] = &[
     ("http-framing", request_seeds, check_framing),
     ("ingress-annotations", routes::annotation_seeds, routes::check_annotations),
     ("gateway-rule", routes::rule_seeds, routes::check_rule),
+    ("dns-response", dns::fuzzing::seeds, dns::fuzzing::check),
 ];
 
 fn request_seeds() -> Vec<Vec<u8>> {

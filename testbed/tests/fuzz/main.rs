@@ -177,6 +177,12 @@ fuzz_tests! {
     ingress_annotations_survive_mutation: "ingress-annotations",
     gateway_rules_survive_mutation: "gateway-rule",
     scenarios_survive_mutation: "scenario",
+    gossip_envelopes_survive_mutation: "gossip-envelope",
+    admission_expressions_survive_mutation: "admission-cel",
+    user_settings_survive_mutation: "user-settings",
+    system_output_survives_mutation: "system-output",
+    dns_responses_survive_mutation: "dns-response",
+    user_archives_survive_mutation: "user-archive",
 }
 
 #[test]

@@ -3,6 +3,7 @@
 
 mod acme_dns;
 mod cloudflare;
+pub(crate) mod fuzzing;
 mod record;
 mod resolver;
 mod rfc2136;

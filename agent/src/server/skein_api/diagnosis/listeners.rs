@@ -120,7 +120,7 @@ fn of_process(pid: i32) -> Option<Vec<SocketAddr>> {
 }
 
 /// The kernel lists listening sockets first, so the connections of a busy pod are not read.
-fn parse_table(table: impl BufRead) -> Option<Vec<SocketAddr>> {
+pub fn parse_table(table: impl BufRead) -> Option<Vec<SocketAddr>> {
     let mut listeners = BTreeSet::new();
 
     for line in table.lines().skip(1) {

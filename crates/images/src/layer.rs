@@ -28,6 +28,7 @@ use std::path::{Component, Path, PathBuf};
 
 use nix::fcntl::AtFlags;
 use nix::unistd::linkat;
+use portable::archive::LimitedReader;
 use tar::EntryType;
 
 use meta::Meta;
@@ -66,31 +67,6 @@ pub(crate) fn decompress<'a>(mut reader: impl BufRead + 'a) -> io::Result<Box<dy
         [0x28, 0xb5, 0x2f, 0xfd, ..] => Box::new(zstd::stream::read::Decoder::with_buffer(reader)?),
         _ => Box::new(reader),
     })
-}
-
-/// A reader with an adjustable limit, beyond which reads fail.
-pub(crate) struct LimitedReader<'a, R> {
-    pub inner: R,
-    /// The bytes that may still be read; `None` for no limit.
-    pub remaining: &'a Cell<Option<u64>>,
-}
-
-impl<R: Read> Read for LimitedReader<'_, R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let limit = self
-            .remaining
-            .get()
-            .map_or(usize::MAX, |remaining| usize::try_from(remaining).unwrap_or(usize::MAX));
-        if limit == 0 && !buffer.is_empty() {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "read limit exceeded"));
-        }
-
-        let limit = limit.min(buffer.len());
-        let read = self.inner.read(&mut buffer[..limit])?;
-        self.remaining.set(self.remaining.get().map(|remaining| remaining - read as u64));
-
-        Ok(read)
-    }
 }
 
 /// `lower_layers` lists the lower layers' directories, lowest first. Returns whether the result depends on them.

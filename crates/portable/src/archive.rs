@@ -128,7 +128,8 @@ impl Entry {
     }
 }
 
-fn with_path(path: &Path) -> impl Fn(io::Error) -> io::Error {
+/// Puts a path before the message of an error.
+pub fn with_path(path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
@@ -136,40 +137,50 @@ fn with_path(path: &Path) -> impl Fn(io::Error) -> io::Error {
 /// itself. No symbolic link is followed, and no file becomes setuid.
 pub fn extract(archive: impl Read, directory: &Path, name: &Path, keeps_owners: bool) -> io::Result<()> {
     let destination = Destination { directory, name };
-    let budget = Cell::new(MAX_HEADER_BYTES);
-    let mut archive = tar::Archive::new(LimitedReader { inner: archive, budget: &budget });
+    let budget = Cell::new(Some(MAX_HEADER_BYTES));
+    let mut archive = tar::Archive::new(LimitedReader { inner: archive, remaining: &budget });
     archive.set_preserve_ownerships(keeps_owners);
 
     for entry in archive.entries()? {
+        if entry.is_err() && budget.get() == Some(0) {
+            let reason = format!("an entry has a name or attributes larger than {MAX_HEADER_BYTES} bytes");
+            return Err(io::Error::other(reason));
+        }
+
         let mut entry = entry?;
         let path = entry.path()?.into_owned();
 
         // The content is streamed, so it needs no limit.
-        budget.set(u64::MAX);
+        budget.set(None);
         destination.extract_entry(&mut entry, &path).map_err(with_path(&path))?;
-        budget.set(MAX_HEADER_BYTES);
+        budget.set(Some(MAX_HEADER_BYTES));
     }
 
     Ok(())
 }
 
-/// Fails once more bytes are read than its budget allows.
-struct LimitedReader<'a, R> {
-    inner: R,
-    budget: &'a Cell<u64>,
+/// A reader with an adjustable limit, beyond which reads fail.
+pub struct LimitedReader<'a, R> {
+    pub inner: R,
+    /// The bytes that may still be read; `None` for no limit.
+    pub remaining: &'a Cell<Option<u64>>,
 }
 
 impl<R: Read> Read for LimitedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let length = self.inner.read(buffer)?;
-        let remaining = self.budget.get().checked_sub(length as u64).ok_or_else(|| {
-            io::Error::other(format!(
-                "an entry has a name or attributes larger than {MAX_HEADER_BYTES} bytes"
-            ))
-        })?;
+        let limit = self
+            .remaining
+            .get()
+            .map_or(usize::MAX, |remaining| usize::try_from(remaining).unwrap_or(usize::MAX));
+        if limit == 0 && !buffer.is_empty() {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "read limit exceeded"));
+        }
 
-        self.budget.set(remaining);
-        Ok(length)
+        let limit = limit.min(buffer.len());
+        let read = self.inner.read(&mut buffer[..limit])?;
+        self.remaining.set(self.remaining.get().map(|remaining| remaining - read as u64));
+
+        Ok(read)
     }
 }
 

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{OFlag, readlinkat};
 use nix::sys::statfs::{self, fstatfs};
+use portable::archive::with_path;
 use tar::{Builder, EntryType};
 
 use super::MAX_DEPTH;
@@ -55,10 +56,6 @@ pub(super) fn is_on_kernel_file_system(file: impl AsFd) -> io::Result<bool> {
 
 pub(super) fn kernel_error() -> io::Error {
     io::Error::other("files in /proc and /sys cannot be copied: use 'skein exec'")
-}
-
-pub(super) fn with_path(path: &Path) -> impl Fn(io::Error) -> io::Error {
-    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
 struct Exporter<W: Write> {

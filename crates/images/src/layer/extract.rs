@@ -15,9 +15,10 @@ use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat, openat2, renameat
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, fchmod, fstat, fstatat, mkdirat, utimensat};
 use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
 use nix::unistd::{Gid, Uid, UnlinkatFlags, fchownat, linkat, mkfifoat, symlinkat, unlinkat};
+use portable::archive::with_path;
 use tar::EntryType;
 
-use super::export::{is_on_kernel_file_system, kernel_error, with_path};
+use super::export::{is_on_kernel_file_system, kernel_error};
 use super::meta::Meta;
 use super::pax::Records;
 use super::{LayerError, MAX_LAYER_BYTES, decompress, for_each_entry, link_target, make, normalize, sparse};

@@ -12,6 +12,7 @@ use std::fs::File;
 use std::io::{self, BufRead, Read, Write};
 use std::path::Path;
 
+use portable::archive::LimitedReader;
 use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
 
@@ -19,7 +20,7 @@ use super::blob::Staged;
 use super::{ImageConfig, ImageStore};
 use crate::Digest;
 use crate::files;
-use crate::layer::{LimitedReader, MAX_HEADER_BYTES, decompress};
+use crate::layer::{MAX_HEADER_BYTES, decompress};
 use crate::manifest::{Descriptor, Index, MAX_DOCUMENT_BYTES, Manifest, ManifestError};
 
 const MAX_ENTRIES: usize = 20_000;

@@ -200,6 +200,11 @@ impl Runtime {
         self.inner.find_pod(uid).map(|pod| pod.state())
     }
 
+    /// See [`crate::spec::PodSpec::has_probe_redirects`]. True for a pod that is not set up yet.
+    pub fn has_probe_redirects(&self, uid: &PodUid) -> bool {
+        self.inner.find_pod(uid).is_none_or(|pod| pod.spec().has_probe_redirects)
+    }
+
     /// Where the agent may keep a copy of a pod's object. It is removed with the sandbox.
     pub fn document_path(&self, uid: &PodUid) -> PathBuf {
         self.inner.paths.pod(uid).document()

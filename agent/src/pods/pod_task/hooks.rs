@@ -52,7 +52,8 @@ impl PodTask {
             probe,
             container: container.into(),
             address: self.reachable_address(pod),
-            follows_redirects: pod.annotation(FOLLOW_REDIRECTS) != Some("false"),
+            follows_redirects: pod.annotation(FOLLOW_REDIRECTS) != Some("false")
+                && self.host.runtime.has_probe_redirects(&self.uid),
         }
     }
 

@@ -38,6 +38,9 @@ pub struct PodSpec {
     /// False for a pod that was set up by an agent that ignored named AppArmor profiles: they stay ignored.
     #[serde(default)]
     pub has_named_apparmor: bool,
+    /// False for a pod that was set up by an agent whose HTTP probes took a redirect for a success: they still do.
+    #[serde(default)]
+    pub has_probe_redirects: bool,
     /// The limit on processes and threads across all its containers.
     #[serde(default)]
     pub pids_limit: Option<u64>,
@@ -123,6 +126,7 @@ impl PodSpec {
             has_net_raw: true,
             has_group_oom_kill: true,
             has_named_apparmor: true,
+            has_probe_redirects: true,
             pids_limit: None,
             host_pid: false,
             shared_pid: false,
@@ -144,6 +148,7 @@ impl PodSpec {
             has_net_raw: first.has_net_raw,
             has_group_oom_kill: first.has_group_oom_kill,
             has_named_apparmor: first.has_named_apparmor,
+            has_probe_redirects: first.has_probe_redirects,
             volume_images: first.volume_images.clone(),
             ..self
         }

@@ -110,6 +110,32 @@ fn running_pod_gets_the_kubelets_log_paths_and_keeps_its_dns() {
     assert!(linked_log().contains("No such file"));
 }
 
+#[test]
+fn probes_of_a_running_pod_still_take_a_redirect_for_a_success() {
+    let world = &cluster_of_release(THIRD_RELEASE);
+    let create = |name| {
+        // The server redirects to /health/, which does not exist.
+        let mut server = pod(name, "busybox mkdir /tmp/health; exec httpd -f -vv -p 8080 -h /tmp", "Always");
+        server["spec"]["nodeName"] = json!("host1");
+        server["spec"]["containers"][0]["readinessProbe"] =
+            json!({"httpGet": {"path": "/health", "port": 8080}, "periodSeconds": 1});
+        world.apply(0, &server);
+    };
+    let responses = |status| try_sh(world, 0, "skein logs old").1.matches(status).count();
+
+    create("old");
+    until_prints(world, "skein logs old", "response:302");
+    upgrade(world, 0, false);
+
+    create("new");
+    until_prints(world, "skein logs new", "response:404");
+
+    let before = responses("response:302");
+    world.until("the new agent probes the old pod", || responses("response:302") > before + 3);
+    assert_eq!(responses("response:404"), 0);
+    assert_eq!(world.get(0, "pod", "old")["status"]["containerStatuses"][0]["ready"], true);
+}
+
 fn define_widgets(world: &World) {
     let spec = json!({
         "type": "object",

@@ -37,6 +37,7 @@ for binary in "$@"; do
 
     if readelf --dynamic "$built" | grep NEEDED; then echo "release: $built is not static" >&2; exit 1; fi
     [[ $(readelf --file-header "$built") == *" DYN "* ]] || { echo "release: $built is not position-independent" >&2; exit 1; }
+    [[ $(readelf --sections "$built") != *" .symtab "* ]] || { echo "release: $built is not stripped" >&2; exit 1; }
     size=$(stat -c %s "$built")
     [ "$size" -lt $LIMIT ] || { echo "release: $built has $size bytes, the limit is $LIMIT" >&2; exit 1; }
     $emulator "$built" --version >/dev/null || { echo "release: $built does not run" >&2; exit 1; }

@@ -9,9 +9,9 @@
 set -euo pipefail
 PATIENCE=${PATIENCE:-$((3 * ${SKEIN_TEST_SLOWDOWN:-1}))}
 cd "$(dirname "$0")/../.."
-# The first four, and nfs and all after it, have machines of their own. Each of the others goes on with what those before have left; host2 is a stranger afterwards.
+# The first five, and nfs and all after it, have machines of their own. Each of the others goes on with what those before have left; host2 is a stranger afterwards.
 # A new check also belongs in one of the vm stages of .ci/run.
-checks=(upgrade upgrade-data takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs encryption debian13 arm64 minimal host volumes docker kubelet cgroup2 cgroup2-kernel)
+checks=(upgrade upgrade-data upgrade-features takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs encryption debian13 arm64 minimal host volumes docker kubelet cgroup2 cgroup2-kernel)
 for check in "$@"; do
     [[ " ${checks[*]} " = *" $check "* ]] || { echo "vm: there is no check '$check', only: ${checks[*]}" >&2; exit 2; }
 done
@@ -21,6 +21,7 @@ work=$(mktemp -d /var/tmp/skein-vm.XXXXXX)
 . testbed/vm/machines.sh
 . testbed/vm/systems.sh
 . testbed/vm/upgrade.sh
+. testbed/vm/upgrade-features.sh
 . testbed/vm/nfs.sh
 . testbed/vm/encryption.sh
 . testbed/vm/minimal-check.sh
@@ -393,6 +394,10 @@ for check in "${checks[@]}"; do
     set +e
     (set -e; "check_$check")
     [ $? = 0 ] || fail "$check: broken off"
+    if [ -e "$work/failed" ]; then
+        save_journals "target/vm/$check"
+        mv "$work/failed" "$work/any-failed"
+    fi
     set -e
 done
-[ ! -e "$work/failed" ]
+[ ! -e "$work/any-failed" ]

@@ -20,6 +20,14 @@ pull_the_plug() { ! is_on "$1" || testbed kill "host$1" >/dev/null; }
 # Replaces all machines by new ones, powered off. The argument lists their systems.
 forget_all() { testbed down >/dev/null && testbed up --driver qemu --bare --nodes 3 ${1:+--system "$1"} >/dev/null; }
 
+# Copies the journal of each running machine into a directory.
+save_journals() {
+    local n
+    mkdir -p "$1"
+    for n in 1 2 3; do on $n journalctl --no-pager -o short-precise &>"$1/host$n.log" </dev/null; done
+    echo "     the machines' journals are in $1"
+}
+
 # Tries until it succeeds, for so many seconds.
 within() {
     local end=$((SECONDS + $1 * PATIENCE)) what=$2; shift 2

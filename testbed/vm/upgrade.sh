@@ -1,33 +1,48 @@
 # The check of checks.sh that upgrades a cluster in use, with the released binary's own `skein upgrade`.
-# shellcheck shell=bash disable=SC2154,SC2016
+# shellcheck shell=bash disable=SC2154,SC2016,SC2317
 
 check_upgrade-data() {
-    local before running client newest requests=$work/requests
+    local before
     unpack_release ab0409d
     cluster install_release
     upgrade_workloads
-    before=$(inventory) running=$(processes)
-    expect "upgrade-data: containers before" "$(wc -w <<<"$running")" 6
+    before=$(inventory)
+
+    upgrade_under_load 6
+    is_intact "the upgrade" inventory "$before"
+
+    for n in 1 2 3; do on $n sync; done
+    cut_all_power
+    is_intact "a power loss" inventory "$before"
+    expect "$check: an old image in a new container" "$(on 3 'skein run --rm built:1 cat /built' </dev/null)" layer
+}
+
+# upgrade_under_load CONTAINERS: none of them may restart, and no request may fail.
+upgrade_under_load() {
+    local running client newest requests=$work/requests
+    running=$(processes)
+    expect "$check: containers before" "$(wc -w <<<"$running")" "$1"
 
     testbed shell outside sh -c 'echo $$ >"$0"; while :; do curl -s -m 30 "$1" || echo "curl-exit-$?-at-$(date +%T)"; sleep 0.2; done' \
         "$work/client.pid" "http://$(address 3):30080" >"$requests" 2>/dev/null </dev/null &
     client=$!
+
     give 1 target/dist/skein_*.deb
     quietly 1 'skein upgrade skein_*.deb'
     newest=$(sed -n 's/^pub const NEWEST: Version = Version(\([0-9]*\));$/\1/p' raft-store/src/version.rs)
-    says "upgrade-data: the cluster version" "${newest:?}" 1 'skein cluster status | sed -n "s/^Version: *\([0-9]*\).*/\1/p"'
+    says "$check: the cluster version" "${newest:?}" 1 'skein cluster status | sed -n "s/^Version: *\([0-9]*\).*/\1/p"'
+
     kill "$(cat "$work/client.pid")"
     wait $client || true
-    expect "upgrade-data: responses to $(wc -l <"$requests") requests meanwhile" "$(sort -u "$requests" | xargs)" here
-    expect "upgrade-data: containers after" "$(processes)" "$running"
-    expect "upgrade-data: restarts" "$(old_kubectl get pods -o json | jq '[.items[].status.containerStatuses[].restartCount] | add')" 0
-    is_intact "the upgrade" "$before"
+    expect "$check: responses to $(wc -l <"$requests") requests meanwhile" "$(sort -u "$requests" | xargs)" here
+    expect "$check: containers after" "$(processes)" "$running"
+    expect "$check: restarts" "$(old_kubectl get pods -o json | jq '[.items[].status.containerStatuses[].restartCount] | add')" 0
+}
 
-    for n in 1 2 3; do on $n sync; done
+cut_all_power() {
+    local n
     for n in 1 2 3; do pull_the_plug $n; done
     for n in 1 2 3; do power_on $n; done
-    is_intact "a power loss" "$before"
-    expect "upgrade-data: an old image in a new container" "$(on 3 'skein run --rm built:1 cat /built' </dev/null)" layer
 }
 
 # Puts a release's binary, installer and unit into $work.
@@ -98,12 +113,15 @@ inventory() {
     done
 }
 
-# is_intact AFTER_WHAT INVENTORY
+# is_intact AFTER_WHAT FUNCTION ITS_EARLIER_OUTPUT
 is_intact() {
-    within 90 "everything answers" inventory >/dev/null 2>&1 || true
-    if diff <(echo "$2") <(inventory); then
-        ok "upgrade-data: images, volumes, objects, Ingress and kubeconfig after $1"
+    local lister=$2 now
+    list_all() { now=$("$lister" 2>"$work/errors"); }
+    within 90 "everything answers" list_all || cat "$work/errors"
+
+    if diff <(echo "$3") <(echo "$now"); then
+        ok "$check: images, volumes, objects, Ingress and kubeconfig after $1"
     else
-        fail "upgrade-data: images, volumes, objects, Ingress and kubeconfig after $1"
+        fail "$check: images, volumes, objects, Ingress and kubeconfig after $1"
     fi
 }

@@ -106,7 +106,11 @@ pub async fn handle(
     let is_unconfirmed =
         request.extensions().get().is_some_and(|connection: &listen::Connection| connection.is_unconfirmed);
     let mut entry = Entry::begin(&registry.audit, &request);
-    let view = newest_or_local_view(&registry.images).await;
+
+    let newest = newest_view(&registry.images).await;
+    let may_be_stale = newest.is_none();
+    let view = newest.unwrap_or_else(|| registry.images.cluster.store.view());
+
     let user = match certificate_user {
         Some(user) => Ok(Some(passwords::with_registry_role(&view, user))),
         None => registry.passwords.authenticate(&view, request.headers()).await,
@@ -135,6 +139,11 @@ pub async fn handle(
         Err(DistributionError::Unauthorized) if is_unconfirmed => {
             Err(DistributionError::Unavailable(listen::UNCONFIRMED_MESSAGE.into()))
         }
+        Err(error) if may_be_stale && is_final_absence(&error, is_head) => {
+            Err(DistributionError::Unavailable(format!(
+                "{error}, but this node's state may be outdated: try another node, or see 'skein cluster status'"
+            )))
+        }
         result => result,
     };
     let mut response = result.unwrap_or_else(|error| error_response(&path, &error));
@@ -155,17 +164,27 @@ pub async fn handle(
     response
 }
 
-/// Without a quorum the registry serves its local state. It waits for a quorum once, not for each blob.
-async fn newest_or_local_view(images: &Images) -> View {
+/// Whether a client concludes from the error that an image does not exist.
+fn is_final_absence(error: &DistributionError, is_head: bool) -> bool {
+    match error {
+        DistributionError::NoRepository(_) | DistributionError::NoManifest { .. } => true,
+        // A push asks with HEAD, and then only uploads the blob again.
+        DistributionError::NoBlob(..) => !is_head,
+        _ => false,
+    }
+}
+
+/// `None` without a quorum, when the registry serves its local state. It waits for a quorum once, not for each blob.
+async fn newest_view(images: &Images) -> Option<View> {
     let cluster = &images.cluster;
     let has_no_quorum = &images.catalog.has_no_quorum;
     if has_no_quorum.load(Relaxed) && cluster.store.leader().is_none() {
-        return cluster.store.view();
+        return None;
     }
 
     let view = images.objects.view(Freshness::Linearizable).await;
     has_no_quorum.store(view.is_err(), Relaxed);
-    view.unwrap_or_else(|_| cluster.store.view())
+    view.ok()
 }
 
 async fn drain(request: Request<Incoming>) {

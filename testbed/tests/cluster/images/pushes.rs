@@ -174,6 +174,13 @@ fn quorum_loss_allows_pulls_but_no_pushes(world: &World, clients: &[Client]) {
     }
 
     assert_complete(&clients[0], "last", &layer);
+
+    let unknown_blob = format!("jane/app/blobs/sha256:{}", "0".repeat(64));
+    for path in ["jane/app/manifests/unknown", "jane/unknown/tags/list", &unknown_blob] {
+        let response = clients[0].get(&format!("/v2/{path}"));
+        assert_eq!(response.status, 503, "the other nodes may have {path}");
+    }
+
     let response = put(&clients[0], "later", &layer).unwrap();
     assert_eq!(
         (response.status, response.code().as_str()),

@@ -61,12 +61,16 @@ install_on() {
     quietly "$1" 'apt-get install -y ./skein_*.deb'
 }
 # As `on`; what the command says is shown only if it fails.
-quietly() { on "$@" </dev/null >"$work/said" 2>&1 || { cat "$work/said"; return 1; }; }
+quietly() {
+    local output=${output_file:-$work/said}
+    on "$@" </dev/null >"$output" 2>&1 || { cat "$output"; return 1; }
+}
 
 # Three machines, each installed by the given function.
 cluster() {
     local join n
-    for n in 1 2 3; do power_on $n; "$1" $n; done
+    power_on_all
+    in_parallel "$1" 1 2 3
     join=$(on 1 skein init | grep -o 'skein join .*')
     give 1 "$work/busybox.tar"
     on 1 skein image load busybox.tar >/dev/null

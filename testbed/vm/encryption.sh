@@ -13,7 +13,9 @@ check_encryption() {
 STAYS='tolerations: [{operator: Exists}]'
 encryption_cluster() {
     local n join
-    for n in 1 2 3; do power_on $n; install_on $n; capture_on $n; done
+    power_on_all
+    in_parallel install_on 1 2 3
+    in_parallel capture_on 1 2 3
     # Emulated machines are as slow to respond as distant ones.
     join=$(on 1 skein init --timeout-factor 4 | grep -o 'skein join .*')
     give 1 "$work/busybox.tar"

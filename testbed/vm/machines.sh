@@ -16,9 +16,27 @@ give() { on "$1" "cat >${2##*/}" <"$2"; }
 
 # Returns when the machine answers. Its disk is as it was.
 power_on() { is_on "$1" || testbed start "host$1" >/dev/null; }
+power_on_all() { testbed start >/dev/null; }
 pull_the_plug() { ! is_on "$1" || testbed kill "host$1" >/dev/null; }
 # Replaces all machines by new ones, powered off. The argument lists their systems.
 forget_all() { testbed down >/dev/null && testbed up --driver qemu --bare --nodes 3 ${1:+--system "$1"} >/dev/null; }
+
+# in_parallel FUNCTION MACHINE…: calls the function for all of these machines at once. Fails if any call fails.
+in_parallel() {
+    local calls=()
+    local status=0
+    local n call
+
+    for n in "${@:2}"; do
+        output_file=$work/said.$n "$1" "$n" &
+        calls+=($!)
+    done
+
+    for call in "${calls[@]}"; do
+        wait "$call" || status=1
+    done
+    return $status
+}
 
 # Copies the journal of each running machine into a directory.
 save_journals() {

@@ -3,6 +3,7 @@
 
 check_nfs() {
     forget_all
+    power_on_all
     nfs_server
     nfs_cluster
     nfs_sharing
@@ -11,8 +12,7 @@ check_nfs() {
 }
 
 nfs_cluster() {
-    local n
-    for n in 1 2; do power_on $n; install_on $n; done
+    in_parallel install_on 1 2
     quietly 2 "$(on 1 skein init | grep -o 'skein join .*')"
     give 1 "$work/busybox.tar"
     quietly 1 skein image load busybox.tar
@@ -20,7 +20,6 @@ nfs_cluster() {
 }
 
 nfs_server() {
-    power_on 3
     on 3 'mkdir -p /srv/{share,docker,squashed}; chmod 777 /srv/squashed; cat >/etc/exports' <<'EXPORTS'
 /srv/share 10.77.0.0/24(rw,no_subtree_check,no_root_squash)
 /srv/docker 10.77.0.0/24(rw,no_subtree_check,no_root_squash)

@@ -42,7 +42,7 @@ upgrade_under_load() {
 cut_all_power() {
     local n
     for n in 1 2 3; do pull_the_plug $n; done
-    for n in 1 2 3; do power_on $n; done
+    power_on_all
 }
 
 # Puts a release's binary, installer and unit into $work.

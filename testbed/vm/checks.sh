@@ -171,12 +171,14 @@ check_removal() {
     expect "removal: a member refuses" "$(on 3 'apt-get purge -y skein 2>&1' | grep -o 'the package was not removed')" "the package was not removed"
     expect "removal: its container and agent" "$(sleeper) $(on 3 systemctl is-active skein)" "$before active"
     quietly 3 'mkdir -p /var/lib/skein/backups && skein cluster backup /var/lib/skein/backups/last && systemctl stop skein && skein node reset --yes'
-    quietly 3 'systemctl start skein && apt-get remove -y skein'
+    quietly 3 'echo "SKEIN_FLAGS=--docker-socket --docker-socket-group users" >/etc/default/skein && systemctl start skein'
+    within 30 "the agent serves Docker's socket" on 3 test -S /run/docker.sock
+    quietly 3 'apt-get remove -y skein'
     expect "removal: traces after a reset" "$(traces 3)" ""
     quietly 3 'apt-get purge -y skein'
     expect "removal: files after a purge" "$(on 3 'find /etc /usr -name "*skein*"; find /var/lib/skein -type f ! -empty ! -path "*/backups/*"; ls /var/lib/skein/backups/last')" /var/lib/skein/backups/last
 }
-traces() { on "$1" 'ls -d /sys/fs/cgroup/skein /run/skein 2>/dev/null; ip -o link | grep -o " sk[^:]*"; nft list tables | grep skein; pgrep -a skein' || true; }
+traces() { on "$1" 'ls -d /sys/fs/cgroup/skein /run/skein 2>/dev/null; find /run -maxdepth 1 -lname "/run/skein/*"; ip -o link | grep -o " sk[^:]*"; nft list tables | grep skein; pgrep -a skein' || true; }
 
 # Three machines of the first release get a binary whose agent does not start, then today's package.
 check_upgrade() {

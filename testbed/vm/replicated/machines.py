@@ -85,6 +85,7 @@ class Machines:
         self.nodes: list[str] = []
         # Nodes that are off, cut off or paused, so that their API is of no use.
         self.unavailable: set[str] = set()
+        self.returned_at: dict[str, float] = {}
         self.refresh_nodes()
 
     def states(self) -> dict[str, str]:
@@ -114,8 +115,9 @@ class Machines:
         return in_parallel(lambda node: self.shell(node, script, stdin), self.nodes)
 
     def skein(self, arguments: str, seconds: float = TIMEOUT) -> str:
-        """Runs the command on the first node that is available."""
-        node = next(node for node in self.nodes if node not in self.unavailable)
+        """Runs the command on the node that has been available the longest: after a boot, an agent needs 10 s or more to start."""
+        available = [node for node in self.nodes if node not in self.unavailable]
+        node = min(available, key=lambda node: self.returned_at.get(node, 0))
         return self.shell(node, f"skein {arguments}", seconds=seconds)
 
     def check_refused(self, arguments: str, reason: str) -> None:
@@ -132,7 +134,11 @@ class Machines:
 
     def start(self, node: str) -> None:
         self.testbed("start", node)
+        self.mark_available(node)
+
+    def mark_available(self, node: str) -> None:
         self.unavailable.discard(node)
+        self.returned_at[node] = time.monotonic()
 
     def replace(self, node: str) -> None:
         """`remove` runs `skein node rm`. The new node restores the three voters."""
@@ -146,7 +152,8 @@ class Machines:
 
     def heal(self) -> None:
         self.testbed("heal", "--all")
-        self.unavailable.clear()
+        for node in list(self.unavailable):
+            self.mark_available(node)
 
     def kill_agent(self, node: str) -> None:
         """The agent stays down until `revive_agent`."""
@@ -157,7 +164,7 @@ class Machines:
 
     def restart_agent(self, node: str) -> None:
         self.testbed("stop-agent", node)
-        self.testbed("start", node)
+        self.start(node)
 
     def request(self, method: str, path: str, body: Json | None = None) -> Json:
         """Asks the first node that answers."""

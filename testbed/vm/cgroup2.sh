@@ -99,5 +99,7 @@ check_cgroup2-kernel() {
     for name in "${suites[@]}"; do
         run_tests "$name"
     done
+    # This kernel has WireGuard.
+    run_tests netfabric/kernel '--ignored encryption'
     expect_no_cgroups
 }

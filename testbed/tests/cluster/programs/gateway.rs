@@ -46,7 +46,7 @@ const REQUESTS: [&str; 31] = [
     "x.wild.test/",
     "x.y.wild.test/",
     "wild.test/",
-    "a.wild.test/",
+    "exact.wild.test/",
     "unknown.test/",
 ];
 
@@ -114,7 +114,8 @@ fn routes() -> Vec<(&'static str, Vec<Value>)> {
         ("a.test", filters),
         ("a.test", backends),
         ("*.wild.test", vec![rule(path_prefix("/"), "two")]),
-        ("a.wild.test", vec![rule(path_prefix("/"), "three")]),
+        // Traefik ranks host names by length, so it would choose at random if this were as long as the wildcard.
+        ("exact.wild.test", vec![rule(path_prefix("/"), "three")]),
     ]
 }
 
@@ -204,8 +205,8 @@ fn routes_respond_as_in_traefik() {
     }
 
     for port in [80, TRAEFIK_PORT] {
-        world.until("the last route is served", || {
-            observe(world, port, "a.wild.test/").contains(&"three".into())
+        world.until(&format!("the last route is served on port {port}"), || {
+            observe(world, port, "exact.wild.test/").contains(&"three".into())
         });
     }
 

@@ -42,6 +42,9 @@ package() {
         cat "$tree/DEBIAN/control"
         printf 'Filename: ./%s\nSize: %s\nSHA256: %s\n\n' "${file#*/}" "$(stat -c %s "$file")" "$(sha256sum "$file" | cut -d' ' -f1)"
     } >>repository/Packages
+
+    # Only some versions of apt see this change without an update. Without lists, all of them need one.
+    rm -rf "$system/var/lib/apt/lists"
 }
 
 # Installs packages, as the machine's owner did earlier.

@@ -86,6 +86,7 @@ test_docker_ce_stays_because_its_runc_is_used() {
 test_a_conflict_is_explained_and_nothing_changes() {
     install_docker_ce
     package jq 1.6 jq
+    update_package_lists
 
     fails install_packages jq runc
     printed "runc conflicts with docker-ce containerd.io"

@@ -28,6 +28,8 @@ const DOCKERFILES: [&str; 15] = [
     "shell",
 ];
 const BUILDAH: &str = "buildah --storage-driver vfs --root /srv/buildah --runroot /srv/buildah-run";
+/// buildah's default limits can exceed this machine's hard limits, which root in a container may not raise.
+const BUILDAH_LIMITS: &str = "--ulimit nofile=1024:1024 --ulimit nproc=4096:4096";
 /// buildah leaves its mount points in images.
 const MOUNT_POINTS: [&str; 3] = ["etc/hostname", "etc/hosts", "etc/resolv.conf"];
 
@@ -100,7 +102,7 @@ fn dockerfiles_build_the_same_images_as_buildah() {
             world,
             0,
             &format!(
-                "TMPDIR=/srv {BUILDAH} bud --pull-never --isolation chroot --format docker --identity-label=false {flags}"
+                "TMPDIR=/srv {BUILDAH} bud {BUILDAH_LIMITS} --pull-never --isolation chroot --format docker --identity-label=false {flags}"
             ),
         );
 

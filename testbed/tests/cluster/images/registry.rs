@@ -12,8 +12,13 @@ const REGISTRY: &str = "registry.skein:5000";
 
 /// Runs a command that must fail with this text.
 fn fails(world: &World, host: usize, line: &str, words: &str) {
+    fails_with_one_of(world, host, line, &[words]);
+}
+
+/// For errors whose wording depends on the client's version.
+fn fails_with_one_of(world: &World, host: usize, line: &str, wordings: &[&str]) {
     let output = world.fails(host, &["sh", "-c", line]);
-    assert!(output.contains(words), "{words}: {output}");
+    assert!(wordings.iter().any(|words| output.contains(words)), "{wordings:?}: {output}");
 }
 
 fn assert_image_prints(world: &World, name: &str, image: &str, text: &str) {
@@ -89,9 +94,12 @@ pub fn registry_works_with_real_clients(world: &World) {
     let skopeo = "skopeo --insecure-policy";
     let app = format!("{REGISTRY}/jane/app:1");
     let push = format!("{skopeo} copy oci-archive:/srv/pushed.tar docker://{app}");
-    fails(world, 1, &push, "unauthorized");
-    fails(world, 1, &format!("{push} --dest-creds jane:wrong"), "unauthorized");
-    fails(world, 1, &format!("{push} --dest-creds eve:secret"), "403 (Forbidden)");
+    fails(world, 1, &push, "authentication required");
+    fails(world, 1, &format!("{push} --dest-creds jane:wrong"), "authentication required");
+
+    let foreign_push = format!("{push} --dest-creds eve:secret");
+    fails_with_one_of(world, 1, &foreign_push, &["403 (Forbidden)", "StatusCode: 403"]);
+
     sh(world, 1, &format!("{push} --dest-creds jane:secret"));
     assert_image_prints(world, "of-skopeo", &app, "pushed\n");
 
@@ -142,7 +150,7 @@ pub fn registry_works_with_real_clients(world: &World) {
     assert!(sh(world, 0, &tags).contains("\"1\""));
 
     sh(world, 0, &format!("{skopeo} delete docker://{app} --creds jane:secret"));
-    fails(world, 0, &tags, "404 (Not Found)");
+    fails_with_one_of(world, 0, &tags, &["404 (Not Found)", "repository jane/app not found"]);
     sh(world, 0, "skein user rm jane eve");
 }
 

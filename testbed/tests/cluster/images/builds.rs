@@ -69,6 +69,8 @@ fn image_contents(world: &World, image: &str, config: &Value) -> BTreeSet<String
         match &config[name] {
             Value::Array(lines) if name == "Env" => settings.extend(lines.iter().map(Value::to_string)),
             value if [json!(null), json!(""), json!([]), json!({})].contains(value) => {}
+            // This is the default, which only some versions of buildah write.
+            value if name == "WorkingDir" && value == "/" => {}
             value => settings.push(format!("{name}: {value}")),
         }
     }

@@ -13,6 +13,7 @@ mod deleted;
 mod devices;
 mod dial;
 mod exec;
+mod exec_files;
 mod executable;
 mod file_system;
 mod image_volumes;

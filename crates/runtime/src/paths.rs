@@ -125,8 +125,12 @@ impl PodPaths {
         ContainerPaths {
             attempt: data.join(attempt.to_string()),
             data,
-            bundle: self.run.join("bundles").join(name.as_str()),
+            bundle: self.bundles().join(name.as_str()),
         }
+    }
+
+    pub fn bundles(&self) -> PathBuf {
+        self.run.join("bundles")
     }
 
     /// The agent's copy of the pod's object.
@@ -182,6 +186,9 @@ pub(crate) const DELETED_RECORD: &str = "pod.json";
 /// The directory of an attempt's pinned subPaths.
 pub(crate) const SUB_PATHS_DIRECTORY: &str = "subpaths";
 
+/// Begins the name of an exec call's process file, and of the temporary files that replace it.
+pub(crate) const PROCESS_FILE_PREFIX: &str = "exec-";
+
 pub(crate) const SHIM_SOCKET: &str = "shim.sock";
 
 #[derive(Clone, Debug)]
@@ -209,6 +216,11 @@ impl ContainerPaths {
 
     pub fn record(&self) -> PathBuf {
         self.data.join("container.json")
+    }
+
+    /// Describes the process of an exec call to the OCI runtime.
+    pub fn process_file(&self, call: u64) -> PathBuf {
+        self.bundle.join(format!("{PROCESS_FILE_PREFIX}{call}.json"))
     }
 
     pub fn exit_file(&self) -> PathBuf {

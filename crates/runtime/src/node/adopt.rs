@@ -43,6 +43,11 @@ async fn adopt(inner: &Arc<Inner>, uid: &PodUid) {
     };
 
     let pod = inner.find_or_insert_pod(uid, || Pod::new(spec, paths.clone()));
+
+    // Releases before 0.4.0 left a file for every exec. They may fill the run directory, so this comes first.
+    let task_pod = Arc::clone(&pod);
+    blocking(move || task_pod.exec_files.remove_unused()).await;
+
     if let Err(error) = read_records(&pod, &paths) {
         tracing::error!(%uid, %error, "cannot read a pod's records");
     }

@@ -76,14 +76,17 @@ impl Runtime {
         let inner = Arc::clone(&self.inner);
         let uid = uid.clone();
         let name = name.clone();
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "the task is awaited here, unless the caller is cancelled"
-        )]
-        let task = tokio::spawn(async move { inner.begin_exec(&uid, &name, exec).await });
 
-        task.await.map_err(|error| ExecError::Io(io::Error::other(error)))?
+        run_to_completion(async move { inner.begin_exec(&uid, &name, exec).await }).await
     }
+}
+
+/// Continues if the caller is cancelled, so that the files of an exec call stay until the OCI runtime has exited.
+#[expect(clippy::disallowed_methods, reason = "the task is awaited here, unless the caller is cancelled")]
+pub(super) async fn run_to_completion<T: Send + 'static>(
+    work: impl Future<Output = Result<T, ExecError>> + Send + 'static,
+) -> Result<T, ExecError> {
+    tokio::spawn(work).await.map_err(|error| ExecError::Io(io::Error::other(error)))?
 }
 
 impl Inner {
@@ -108,17 +111,19 @@ impl Inner {
 
         let (session, code) = shim.new_session();
         let end = ExecEnd { shim: Arc::clone(&shim), session, code: Some(code) };
-        let process_file = paths.bundle.join(format!("exec-{session}.json"));
+
+        let exec_call = pod.exec_files.begin_call();
+        let process_file = paths.process_file(exec_call.number);
         let wants_input = exec.stdin;
         let destination = process_file.clone();
         let (agent_pipes, process_pipes) = open_pipes(wants_input && !tty)?;
         blocking(move || write_process_file(&paths, &destination, &exec)).await?;
 
         let limit_ms = self.timeout_ms();
-        let call = Call::Exec { name: name.clone(), session, process: process_file.clone(), limit_ms, tty };
+        let call = Call::Exec { name: name.clone(), session, process: process_file, limit_ms, tty };
 
         let response = shim.call_with_fds(call, &process_pipes).await;
-        files::remove_file(&process_file)?;
+        drop(exec_call);
 
         let fds = match response {
             Ok((_, fds)) => fds,

@@ -13,7 +13,7 @@ use images::{durable, files};
 
 use super::client::ShimError;
 use super::container::failure_exit_code;
-use super::exec::write_process_file;
+use super::exec::{run_to_completion, write_process_file};
 use super::pod::Pod;
 use super::prepare::{self, PrepareError};
 use super::{ExecError, Inner, Runtime, blocking, image_volumes};
@@ -227,7 +227,22 @@ impl Runtime {
         name: &ContainerName,
         exec: ExecSpec,
     ) -> Result<(), ExecError> {
-        let pod = self.inner.find_pod(uid).ok_or(ExecError::Unknown)?;
+        let inner = Arc::clone(&self.inner);
+        let uid = uid.clone();
+        let name = name.clone();
+
+        run_to_completion(async move { inner.exec_detached(&uid, &name, exec).await }).await
+    }
+}
+
+impl Inner {
+    async fn exec_detached(
+        &self,
+        uid: &PodUid,
+        name: &ContainerName,
+        exec: ExecSpec,
+    ) -> Result<(), ExecError> {
+        let pod = self.find_pod(uid).ok_or(ExecError::Unknown)?;
         let state = pod.container(name).ok_or(ExecError::Unknown)?;
         if !matches!(state.status, ContainerStatus::Running(_)) {
             return Err(ExecError::NotRunning);
@@ -238,22 +253,18 @@ impl Runtime {
             return Err(ExecError::Paused);
         }
 
-        // The session's number only makes the file's name unique.
-        let (file_number, _) = shim.new_session();
-        shim.forget_session(file_number);
-
+        let exec_call = pod.exec_files.begin_call();
         let paths = pod.paths.container(name, state.attempt);
-        let process_file = paths.bundle.join(format!("exec-{file_number}.json"));
+        let process_file = paths.process_file(exec_call.number);
         let destination = process_file.clone();
         blocking(move || write_process_file(&paths, &destination, &exec)).await?;
 
         let open_null = || File::options().read(true).write(true).open("/dev/null").map(OwnedFd::from);
         let session = DETACHED_SESSION;
-        let limit_ms = self.inner.timeout_ms();
-        let call =
-            Call::Exec { name: name.clone(), session, process: process_file.clone(), limit_ms, tty: false };
+        let limit_ms = self.timeout_ms();
+        let call = Call::Exec { name: name.clone(), session, process: process_file, limit_ms, tty: false };
         let response = shim.call_with_fds(call, &[open_null()?, open_null()?, open_null()?]).await;
-        files::remove_file(&process_file)?;
+        drop(exec_call);
 
         response.map(drop).map_err(|error| match error {
             ShimError::Refused(Refusal::NotRunning | Refusal::UnknownContainer) => ExecError::NotRunning,

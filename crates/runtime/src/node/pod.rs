@@ -10,6 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::client::Shim;
+use super::exec_files::ExecFiles;
 use super::file_system::Copies;
 use crate::ids::ContainerName;
 use crate::paths::PodPaths;
@@ -21,6 +22,7 @@ pub(crate) struct Pod {
     /// Held during create, start and remove, but never while waiting for a container to exit.
     pub change_lock: tokio::sync::Mutex<()>,
     pub copies: Copies,
+    pub exec_files: ExecFiles,
     locked: Mutex<State>,
     /// Incremented on every change, to wake waiters.
     version: watch::Sender<u64>,
@@ -38,6 +40,7 @@ impl Pod {
         let initial_state = State { spec, shim: None, released: false, containers: BTreeMap::new() };
         let changing = tokio::sync::Mutex::default();
         Self {
+            exec_files: ExecFiles::new(paths.clone()),
             paths,
             change_lock: changing,
             copies: Copies::default(),

@@ -1,12 +1,18 @@
 //! Tests of exec in a running container.
 
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use runtime::ids::PodUid;
 use runtime::spec::ExecSpec;
-use runtime::{CgroupVersion, ExecError};
+use runtime::{CgroupVersion, ExecError, OciRuntime};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::harness::{container_name, on_host, poll_until};
+use crate::harness::{Host, container_name, on_host, poll_until};
+use crate::slowdown::stretch;
 
 fn shell(script: &str) -> ExecSpec {
     ExecSpec { args: ["/bin/sh", "-c", script].map(str::to_owned).to_vec(), ..ExecSpec::default() }
@@ -93,5 +99,143 @@ fn dropped_session_kills_only_its_process() {
         host.runtime().stop_container(&uid, &name, Duration::ZERO).await.unwrap();
         let result = host.runtime().exec(&uid, &name, shell("true")).await;
         assert!(matches!(result, Err(ExecError::NotRunning)));
+    });
+}
+
+/// Starts the pod `p1` with the container `main`.
+async fn start_sleeper(host: &Host) -> PodUid {
+    let uid = host.create_pod("p1").await;
+    host.runtime().start_container(&uid, host.shell_spec("main", "exec sleep 1000")).await.unwrap();
+    uid
+}
+
+fn files_below(directory: &Path) -> BTreeSet<PathBuf> {
+    let mut files = BTreeSet::new();
+    for entry in fs::read_dir(directory).unwrap().flatten() {
+        if entry.file_type().unwrap().is_dir() {
+            files.extend(files_below(&entry.path()));
+        }
+        files.insert(entry.path());
+    }
+
+    files
+}
+
+fn run_files(host: &Host) -> BTreeSet<PathBuf> {
+    files_below(&host.config.run)
+}
+
+async fn use_runtime(host: &mut Host, program: PathBuf) {
+    host.kill_agent();
+    host.config.oci_runtime = OciRuntime::Program(program);
+    host.open().await.unwrap();
+}
+
+/// Uses an external runtime that calls the built-in one, and runs a shell command after each `exec`.
+async fn use_runtime_script(host: &mut Host, after_exec: &str) {
+    let script = host.dir.join("runtime");
+    let built_in = host.config.executable.display();
+    let text = format!(
+        "#!/bin/sh\n'{built_in}' oci \"$@\" || exit\ncase \" $* \" in *' exec '*) {after_exec} ;; esac\n"
+    );
+    fs::write(&script, text).unwrap();
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+
+    use_runtime(host, script).await;
+}
+
+async fn assert_execs_leave_no_files(host: &Host) {
+    let uid = start_sleeper(host).await;
+    let name = container_name("main");
+    let before = run_files(host);
+
+    host.exec(&uid, "main", |_| {}, "true").await;
+    assert_eq!(run_files(host), before, "with pipes");
+
+    host.exec(&uid, "main", |spec| spec.tty = true, "true").await;
+    assert_eq!(run_files(host), before, "with a terminal");
+
+    host.runtime().exec_detached(&uid, &name, shell("true")).await.unwrap();
+    assert_eq!(run_files(host), before, "detached");
+
+    let missing_command = ExecSpec { args: vec!["nosuch".into()], ..ExecSpec::default() };
+    assert!(host.runtime().exec(&uid, &name, missing_command).await.is_err());
+    assert_eq!(run_files(host), before, "failed");
+
+    // No call may lose its files to another that ends.
+    let repeat = async || {
+        for _ in 0..10 {
+            assert_eq!(host.exec(&uid, "main", |_| {}, "echo ok").await, "ok\n");
+        }
+    };
+    tokio::join!(repeat(), repeat(), repeat(), repeat());
+    assert_eq!(run_files(host), before, "concurrent");
+}
+
+#[test]
+fn exec_leaves_no_files() {
+    on_host(async |host| assert_execs_leave_no_files(host).await);
+}
+
+#[test]
+fn exec_leaves_no_files_with_an_external_runtime() {
+    on_host(async |host| {
+        use_runtime_script(host, "true").await;
+        assert_execs_leave_no_files(host).await;
+    });
+}
+
+#[test]
+fn exec_leaves_no_files_with_runc() {
+    // Debian's runc, or that of Docker's containerd.io.
+    let candidates = ["/usr/sbin/runc", "/usr/bin/runc"].map(PathBuf::from);
+    let runc = candidates.into_iter().find(|path| path.exists()).expect("install runc to run this test");
+
+    on_host(async |host| {
+        use_runtime(host, runc).await;
+        assert_execs_leave_no_files(host).await;
+    });
+}
+
+/// The runtime starts the process, and then runs `after_exec` instead of reporting that.
+async fn assert_interrupted_exec_leaves_nothing(host: &mut Host, after_exec: &str, expected_error: &str) {
+    host.config.operation_timeout = stretch(Duration::from_secs(2));
+    use_runtime_script(host, after_exec).await;
+    let uid = start_sleeper(host).await;
+    let before = run_files(host);
+
+    let spec = ExecSpec { tty: true, ..shell("trap '' HUP; exec sleep 77") };
+    let error = host.runtime().exec(&uid, &container_name("main"), spec).await.err().unwrap();
+
+    assert!(error.to_string().contains(expected_error), "{error}");
+    assert_eq!(run_files(host), before);
+}
+
+#[test]
+fn exec_leaves_nothing_if_the_runtime_is_killed() {
+    on_host(async |host| assert_interrupted_exec_leaves_nothing(host, "kill -9 $$", "code 137").await);
+}
+
+#[test]
+fn exec_leaves_nothing_if_the_runtime_times_out() {
+    on_host(async |host| assert_interrupted_exec_leaves_nothing(host, "sleep 1000", "exec within").await);
+}
+
+#[test]
+fn next_agent_removes_the_files_of_earlier_execs() {
+    on_host(async |host| {
+        let uid = start_sleeper(host).await;
+        let before = run_files(host);
+
+        host.kill_agent();
+        let leftovers =
+            ["oci/main-0/tenant-notify-1f.sock", "oci/main-0/tenant-tty-2e.sock", "bundles/main/exec-7.json"];
+        for name in leftovers {
+            fs::write(host.config.run.join("pods/p1").join(name), "").unwrap();
+        }
+
+        host.open().await.unwrap();
+        assert_eq!(run_files(host), before);
+        assert_eq!(host.exec(&uid, "main", |_| {}, "echo ok").await, "ok\n");
     });
 }

@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::{Signal, killpg};
+use nix::sys::signal::{Signal, kill, killpg};
+use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
 
 use super::protocol::{self, Refusal};
@@ -121,7 +122,12 @@ pub(super) fn spawn(
         }
     }
 
-    let child = command.spawn()?;
+    let child = command.spawn();
+    if let (Err(_), Some((path, _))) = (&child, &console) {
+        let _ = files::remove_file(path);
+    }
+
+    let child = child?;
     let deadline = clock::monotonic() + Duration::from_millis(call.limit_ms);
     let pid = Pid::from_raw(i32::try_from(child.id()).map_err(io::Error::other)?);
     let kind = call.kind;
@@ -142,6 +148,10 @@ impl Operation {
     /// Removes the call's temporary files. Returns the PID of the container process that it created, if any.
     pub fn finish(&self, code: i32) -> Result<Option<Pid>, Refusal> {
         let outcome = self.outcome(code);
+        if outcome.is_err() && matches!(self.kind, OperationKind::Exec { .. }) {
+            self.kill_abandoned_process();
+        }
+
         let _ = files::remove_file(&self.log);
         let _ = files::remove_file(&self.pid_file);
 
@@ -172,11 +182,28 @@ impl Operation {
             return Ok(None);
         }
 
+        self.read_pid_file().map(Some)
+    }
+
+    fn read_pid_file(&self) -> Result<Pid, Refusal> {
         let text = std::fs::read_to_string(&self.pid_file).map_err(|error| Refusal::Io(error.to_string()))?;
         let pid =
             text.trim().parse().map_err(|_| Refusal::Io(format!("invalid pid file content {text:?}")))?;
 
-        Ok(Some(Pid::from_raw(pid)))
+        Ok(Pid::from_raw(pid))
+    }
+
+    /// Kills the process that a failed exec has already created. It has left the runtime's process group, and may
+    /// wait forever for the runtime to start it.
+    fn kill_abandoned_process(&self) {
+        let Ok(pid) = self.read_pid_file() else { return };
+
+        // The PID of a child that has not been reaped cannot have been reused.
+        let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+        if waitid(Id::Pid(pid), flags) == Ok(WaitStatus::StillAlive) {
+            let _ = killpg(pid, Signal::SIGKILL);
+            let _ = kill(pid, Signal::SIGKILL);
+        }
     }
 
     /// The last error the runtime has logged.

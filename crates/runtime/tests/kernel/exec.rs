@@ -89,13 +89,10 @@ fn dropped_session_kills_only_its_process() {
 
         let name = container_name("main");
         let session = host.runtime().exec(&uid, &name, shell("exec sleep 77")).await.unwrap();
-        let tree = if CgroupVersion::of_host() == Some(CgroupVersion::V1) { "/pids" } else { "" };
-        let procs = format!("/sys/fs/cgroup{tree}{}/podp1/main/cgroup.procs", host.config.cgroup_parent);
-        let count = || std::fs::read_to_string(&procs).unwrap().lines().count();
-        assert_eq!(count(), 2);
+        assert_eq!(process_count(host), 2);
 
         drop(session);
-        poll_until("its process has ended", async || (count() == 1).then_some(())).await;
+        poll_until("its process has ended", async || (process_count(host) == 1).then_some(())).await;
         host.runtime().stop_container(&uid, &name, Duration::ZERO).await.unwrap();
         let result = host.runtime().exec(&uid, &name, shell("true")).await;
         assert!(matches!(result, Err(ExecError::NotRunning)));
@@ -107,6 +104,13 @@ async fn start_sleeper(host: &Host) -> PodUid {
     let uid = host.create_pod("p1").await;
     host.runtime().start_container(&uid, host.shell_spec("main", "exec sleep 1000")).await.unwrap();
     uid
+}
+
+/// The number of processes in that container.
+fn process_count(host: &Host) -> usize {
+    let tree = if CgroupVersion::of_host() == Some(CgroupVersion::V1) { "/pids" } else { "" };
+    let procs = format!("/sys/fs/cgroup{tree}{}/podp1/main/cgroup.procs", host.config.cgroup_parent);
+    fs::read_to_string(procs).unwrap().lines().count()
 }
 
 fn files_below(directory: &Path) -> BTreeSet<PathBuf> {
@@ -204,11 +208,12 @@ async fn assert_interrupted_exec_leaves_nothing(host: &mut Host, after_exec: &st
     let uid = start_sleeper(host).await;
     let before = run_files(host);
 
-    let spec = ExecSpec { tty: true, ..shell("trap '' HUP; exec sleep 77") };
+    let spec = shell("exec sleep 77");
     let error = host.runtime().exec(&uid, &container_name("main"), spec).await.err().unwrap();
 
     assert!(error.to_string().contains(expected_error), "{error}");
     assert_eq!(run_files(host), before);
+    poll_until("the process has ended", async || (process_count(host) == 1).then_some(())).await;
 }
 
 #[test]
@@ -219,6 +224,25 @@ fn exec_leaves_nothing_if_the_runtime_is_killed() {
 #[test]
 fn exec_leaves_nothing_if_the_runtime_times_out() {
     on_host(async |host| assert_interrupted_exec_leaves_nothing(host, "sleep 1000", "exec within").await);
+}
+
+#[test]
+fn exec_leaves_no_console_socket_if_the_runtime_is_missing() {
+    on_host(async |host| {
+        use_runtime_script(host, "true").await;
+        let uid = start_sleeper(host).await;
+        let before = run_files(host);
+
+        let script = host.dir.join("runtime");
+        let moved_script = host.dir.join("moved");
+        fs::rename(&script, &moved_script).unwrap();
+
+        let spec = ExecSpec { tty: true, ..shell("true") };
+        assert!(host.runtime().exec(&uid, &container_name("main"), spec).await.is_err());
+        assert_eq!(run_files(host), before);
+
+        fs::rename(&moved_script, &script).unwrap();
+    });
 }
 
 #[test]

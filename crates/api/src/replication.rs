@@ -111,6 +111,11 @@ impl Replica {
     pub fn new(node: &str, state: ReplicaState) -> Replica {
         Replica { node: node.into(), state, size: 0, problem: None, storage_problem: None }
     }
+
+    /// Whether it has every write and can serve, provided that its node is up. The other copy is not promoted then.
+    pub fn is_usable(&self) -> bool {
+        self.state == ReplicaState::InSync && self.problem.is_none()
+    }
 }
 
 /// What the cluster knows about the data of a copy.
@@ -149,7 +154,8 @@ pub enum Request {
     Handover,
     /// The secondary is replaced with an empty copy on this node.
     Replace(String),
-    /// This node's copy becomes the primary although it may lack writes, and overwrites the other.
+    /// This node's copy becomes the primary although it may lack writes, and overwrites the other. The request is
+    /// withdrawn once the other copy is usable again, because the user has not accepted the loss of later writes.
     Promote(String),
     /// The nodes stop using their copies and remove the files. This is never withdrawn.
     Delete,
@@ -200,6 +206,14 @@ impl Record {
 
     pub fn is_ending(&self) -> bool {
         matches!(self.request, Some(Request::Delete | Request::Release))
+    }
+
+    /// The node whose copy a user has asked to promote.
+    pub fn pending_promotion(&self) -> Option<&str> {
+        match &self.request {
+            Some(Request::Promote(node)) => Some(node),
+            _ => None,
+        }
     }
 
     /// Whether the volume survives the loss of either node.

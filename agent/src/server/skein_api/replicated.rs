@@ -157,8 +157,7 @@ fn check_promotion(volume: &ReplicatedVolume, request: &PromoteRequest) -> Resul
 
     let other_node = &other.node;
     let is_primary = record.primary.node == node;
-    let is_other_usable =
-        other.state == ReplicaState::InSync && other.problem.is_none() && !volume.is_down(other_node);
+    let is_other_usable = other.is_usable() && !volume.is_down(other_node);
 
     let refusal = if own.state == ReplicaState::New {
         format!("the copy of volume {name} on {node} is empty: bring {other_node} back, or restore a backup")

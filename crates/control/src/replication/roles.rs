@@ -6,6 +6,8 @@
 //!   in sync, and DRBD calls it up to date and has no connection that could change that.
 //! - A copy stops being in sync in the record before it is attached again. It gets that state back only through a
 //!   connection to the other.
+//!
+//! A requested promotion would overwrite the other copy, so that copy withdraws the request before it serves.
 
 use api::replication::ReplicaState::{InSync, Joining, New, Released, Stale, Synced, Unverified};
 use api::replication::{Record, Replica, ReplicaState, Request};
@@ -43,6 +45,12 @@ pub enum Action {
     Detach,
     /// Remove the device from the kernel.
     Down,
+}
+
+impl Action {
+    fn is_promotion(&self) -> bool {
+        matches!(self, Action::Promote | Action::PromoteAlone | Action::PromoteOutdated)
+    }
 }
 
 /// The next actions. `record` is `None` if the volume no longer exists.
@@ -155,15 +163,26 @@ impl Planner<'_> {
             return vec![Action::Down];
         }
 
-        if matches!(&self.record.request, Some(Request::Promote(node)) if node == self.facts.node) {
-            self.promote_forcibly(device)
-        } else if is_running {
+        let pending_promotion = self.record.pending_promotion();
+        if pending_promotion == Some(self.facts.node) {
+            return self.promote_forcibly(device);
+        }
+
+        let actions = if is_running {
             self.serve(device)
         } else if self.is_primary() {
             self.start(device)
         } else {
             self.follow(device)
-        }
+        };
+
+        // This commit competes with that of the promotion. A copy that cannot serve leaves the request alone.
+        let will_serve = is_running || actions.iter().any(Action::is_promotion);
+        if pending_promotion.is_some() && will_serve { vec![self.withdraw_request()] } else { actions }
+    }
+
+    fn withdraw_request(&self) -> Action {
+        commit(Record { request: None, ..self.record.clone() })
     }
 
     fn is_primary(&self) -> bool {
@@ -211,8 +230,10 @@ impl Planner<'_> {
     }
 
     fn promote_forcibly(&self, device: Device) -> Vec<Action> {
-        if device.disk <= Disk::Inconsistent {
-            return vec![commit(Record { request: None, ..self.record.clone() })];
+        // The other node's agent may be stopped, or too old to withdraw the request.
+        let is_other_usable = self.other.is_usable() && !self.facts.is_peer_dead;
+        if is_other_usable || device.disk <= Disk::Inconsistent {
+            return vec![self.withdraw_request()];
         }
         if device.link != Link::StandAlone {
             return vec![Action::Disconnect];

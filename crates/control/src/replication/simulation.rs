@@ -4,6 +4,7 @@
 //! Each safety rule is also removed once, which must lose a write. `SKEIN_SIM_SEEDS` sets the number of seeds.
 
 mod drbd;
+mod promotions;
 mod sabotage;
 mod world;
 

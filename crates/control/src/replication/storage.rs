@@ -28,7 +28,8 @@ pub fn plan(record: Option<&Record>, facts: &Facts<'_>) -> Vec<Action> {
 
     let Some(record) = record.filter(|record| !record.is_ending()) else { return Vec::new() };
     if is_served && record.is_formatted() && !facts.is_mounted {
-        return vec![Action::Mount];
+        // A promotion that was requested while the device became the primary must be settled before the first write.
+        return if record.pending_promotion().is_some() { Vec::new() } else { vec![Action::Mount] };
     }
 
     let has_disk = facts.device.is_some_and(|device| device.disk != Disk::Diskless);

@@ -12,6 +12,7 @@ mod group;
 pub mod inventory;
 pub mod lifecycle;
 mod pods;
+mod promotion;
 pub mod provisioning;
 mod takeover;
 pub mod users;
@@ -40,6 +41,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
 
     let mut group = Group::of(cx, key);
     for volume in &mut group.volumes {
+        promotion::withdraw_if_obsolete(cx, volume, &mut step);
         copies::track(cx, volume, &mut step);
     }
 

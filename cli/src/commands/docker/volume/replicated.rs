@@ -55,7 +55,7 @@ impl Promote {
                 }
                 if volume.is_down(&node) {
                     return Err(CommandError::Failed(format!(
-                        "{node} has gone down. It promotes its copy when it is back: see 'skein volume ls'"
+                        "{node} has gone down. It promotes its copy when it is back, unless the other copy is usable by then: see 'skein volume ls'"
                     )));
                 }
 
@@ -72,7 +72,7 @@ fn report_promotion(volume: &ReplicatedVolume, name: &str, node: &str) -> Result
     let primary = &volume.record.primary;
     if primary.node != node || primary.state != ReplicaState::InSync {
         return Err(CommandError::Failed(format!(
-            "the copy on {node} is incomplete, and was not promoted: bring the other copy's node back, or run 'skein volume restore {name}'"
+            "the copy on {node} was not promoted, because it is incomplete or the request was withdrawn. If 'skein volume ls' shows that the volume still waits, bring the other copy's node back, or run 'skein volume restore {name}'"
         )));
     }
 

@@ -119,6 +119,42 @@ fn unconfirmed_record_and_promotion_are_left_alone() {
     assert_eq!(request(&fixture, "data"), Some(Request::Promote("b".into())));
 }
 
+/// The copy on `b` is stale, `a` is dead, and a user has requested the promotion of `b`.
+fn database_with_pending_promotion() -> Fixture {
+    let mut fixture = database();
+    edit(&mut fixture, "data", |record| record.secondary.state = Stale);
+    set_health(&mut fixture, "a", Health::Dead);
+    edit(&mut fixture, "data", |record| record.request = Some(Request::Promote("b".into())));
+
+    fixture
+}
+
+#[test]
+fn promotion_is_withdrawn_when_its_node_is_removed() {
+    let mut fixture = database_with_pending_promotion();
+    set_health(&mut fixture, "b", Health::Dead);
+    assert_eq!(request(&fixture, "data"), Some(Request::Promote("b".into())));
+
+    remove_node(&mut fixture, "b");
+    assert_eq!(request(&fixture, "data"), None);
+    assert_eq!(fixture.event_count("PromotionWithdrawn"), 1);
+
+    set_health(&mut fixture, "a", Health::Healthy);
+    assert_eq!(request(&fixture, "data"), Some(Request::Replace("c".into())));
+}
+
+#[test]
+fn promotion_is_withdrawn_when_the_other_copy_is_usable_again() {
+    let mut fixture = database_with_pending_promotion();
+    edit(&mut fixture, "data", |record| record.primary.problem = Some("the disk has failed".into()));
+    set_health(&mut fixture, "a", Health::Healthy);
+    assert_eq!(request(&fixture, "data"), Some(Request::Promote("b".into())));
+
+    edit(&mut fixture, "data", |record| record.primary.problem = None);
+    assert_eq!(request(&fixture, "data"), None);
+    assert_eq!(fixture.event_count("PromotionWithdrawn"), 1);
+}
+
 #[test]
 fn pod_that_writes_other_shared_storage_also_waits_for_its_lease() {
     let mut object = workload("db", &["data", "files"]);

@@ -373,6 +373,7 @@ async fn dispatch(
         Endpoint::PromoteVolume(volume) => {
             replicated::promote(objects, volume, read_json(request).await?).await
         }
+        Endpoint::CancelVolumePromotion(volume) => replicated::cancel_promotion(objects, volume).await,
 
         Endpoint::ListNetworks => docker::list_networks(context(""), &query).await,
         Endpoint::CreateNetwork => docker::create_network(context(""), read_json(request).await?).await,

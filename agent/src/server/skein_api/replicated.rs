@@ -93,6 +93,24 @@ pub async fn promote(objects: &Objects, name: &str, request: PromoteRequest) -> 
     Err(contention_error())
 }
 
+/// Withdraws a pending promotion. Responds with the volume, or with an empty list if none is pending.
+pub async fn cancel_promotion(objects: &Objects, name: &str) -> Reply {
+    let mut attempts = Attempts::default();
+    while attempts.next().await.is_some() {
+        let view = objects.view(Freshness::Linearizable).await?;
+        let volume = find(&view, name)?;
+        let is_pending = Record::of(&volume).is_some_and(|record| record.pending_promotion().is_some());
+        let pending_volumes = if is_pending { vec![volume] } else { Vec::new() };
+
+        let change = |record| Record { request: None, ..record };
+        if let Some(volumes) = write(objects, &view, &pending_volumes, change).await? {
+            return http::reply(200, &volumes);
+        }
+    }
+
+    Err(contention_error())
+}
+
 fn find(view: &View, name: &str) -> Result<Object, ApiError> {
     let target = Target { kind: PersistentVolume::KIND, namespace: "", name };
     let volume = store::get(view, target.kind, "", name).ok_or_else(|| target.not_found())?;

@@ -224,10 +224,11 @@ endpoints! {
     GetVolumeMove(id) = GET ["volume-moves", id];
     CancelVolumeMove(id) = DELETE ["volume-moves", id];
     ListReplicatedVolumes = GET ["replicated-volumes"];
-    /// `volume` is the name of the PersistentVolume, here and in the next two.
+    /// `volume` is the name of the PersistentVolume, here and in the next three.
     SetVolumeDestination(volume) = PUT ["replicated-volumes", volume, "destination"];
     ClearVolumeDestination(volume) = DELETE ["replicated-volumes", volume, "destination"];
     PromoteVolume(volume) = POST ["replicated-volumes", volume, "promote"];
+    CancelVolumePromotion(volume) = DELETE ["replicated-volumes", volume, "promote"];
 
     // Networks.
     ListNetworks = GET ["networks"];

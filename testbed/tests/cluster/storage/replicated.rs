@@ -1,12 +1,14 @@
 //! Replicated volumes on nodes that cannot hold copies. `testbed/vm/replicated` tests the rest on virtual machines.
 
+use api::replication::{CAPACITY_ANNOTATION, Capacity, DirectoryCapacity};
 use serde_json::json;
 
 use super::volumes::{claim, pod_using};
+use crate::support::shell::{expect_exit, sh};
 use crate::support::world::World;
 
-pub fn claim_waits_for_nodes_with_drbd_utils(world: &World) {
-    let name = "unreplicated";
+/// Creates a claim of the replicated class, and a pod of the same name that mounts it.
+fn create_claim_and_pod(world: &World, name: &str) {
     let tools = world.run(0, &["sh", "-c", "command -v drbdadm || true"]);
     assert_eq!(
         tools.trim(),
@@ -18,6 +20,11 @@ pub fn claim_waits_for_nodes_with_drbd_utils(world: &World) {
     replicated_claim["spec"]["storageClassName"] = json!("replicated");
     world.apply(0, &replicated_claim);
     world.apply(0, &pod_using(name, name, "sleep 999"));
+}
+
+pub fn claim_waits_for_nodes_with_drbd_utils(world: &World) {
+    let name = "unreplicated";
+    create_claim_and_pod(world, name);
 
     world.until("the pod's status names the missing package", || {
         world.get(0, "pod", name)["status"].to_string().contains("drbd-utils")
@@ -30,4 +37,47 @@ pub fn claim_waits_for_nodes_with_drbd_utils(world: &World) {
 
     world.run(0, &["skein", "delete", "pod", name]);
     world.run(0, &["skein", "delete", "pvc", name]);
+}
+
+/// Provisions the volume `db` on two nodes that can never attach their copies.
+fn cluster_with_unusable_volume() -> World {
+    // Replicated volumes need three voters.
+    let world = World::cluster(3, "promotion");
+    for index in 0..2 {
+        // The nodes share this machine's kernel, and must not load a module into it.
+        sh(&world, index, "if program=$(command -v modprobe); then mount --bind /bin/false $program; fi");
+    }
+    create_claim_and_pod(&world, "db");
+
+    // The nodes replace this report with their own from time to time.
+    let directories = [(String::new(), DirectoryCapacity::Available(1 << 30))].into();
+    let capacity = json!(Capacity { problem: None, directories });
+    world.until("the volume has a record", || {
+        sh(
+            &world,
+            0,
+            &format!("skein annotate --overwrite node host1 host2 '{CAPACITY_ANNOTATION}={capacity}'"),
+        );
+        world.api(0).get("/skein/v1/replicated-volumes").unwrap()[0]["claim"]["name"] == "db"
+    });
+
+    world
+}
+
+#[test]
+fn pending_promotion_is_cancelled() {
+    let world = &cluster_with_unusable_volume();
+    let request =
+        || world.api(0).get("/skein/v1/replicated-volumes").unwrap()[0]["record"]["request"].clone();
+    let cancel = "skein volume promote --cancel db";
+    expect_exit(world, 0, cancel, 1, "has no pending promotion");
+
+    testbed::clock::threads(|scope| {
+        let promote = "skein volume promote db host2 --accept-data-loss";
+        scope.spawn(move || expect_exit(world, 0, promote, 1, "was not promoted"));
+        world.until("the request is stored", || request() == json!({"promote": "host2"}));
+
+        expect_exit(world, 1, cancel, 0, "Cancelled the promotion");
+        assert!(request().is_null());
+    });
 }

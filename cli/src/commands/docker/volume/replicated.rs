@@ -12,6 +12,7 @@ use portable::clock;
 
 use crate::client::{self, Client, ClientError};
 use crate::commands::CommandError;
+use crate::commands::docker::operations::explain_unknown_route;
 use crate::output;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -23,10 +24,14 @@ pub struct Promote {
     /// Volume name.
     name: String,
     /// The node whose copy becomes the volume.
-    node: String,
+    #[arg(required_unless_present = "cancel")]
+    node: Option<String>,
     /// Promote the copy. Without it, only explain what would be lost.
     #[arg(long)]
     accept_data_loss: bool,
+    /// Withdraw a promotion that its node has not carried out yet.
+    #[arg(long, conflicts_with_all = ["node", "accept_data_loss"])]
+    cancel: bool,
     /// Namespace to use.
     #[arg(short = 'n', long, default_value = "default")]
     namespace: String,
@@ -34,13 +39,18 @@ pub struct Promote {
 
 impl Promote {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let Promote { name, node, accept_data_loss, namespace } = self;
+        let Promote { name, node, accept_data_loss, cancel, namespace } = self;
         let claim = names::of_object(&name).map_err(CommandError::Failed)?;
         let volume = find(client, &namespace, &claim).await?.ok_or_else(|| {
             CommandError::NotFound(format!(
                 "no such replicated volume: {name}; list volumes with 'skein volume ls'"
             ))
         })?;
+
+        let node = match node {
+            Some(node) if !cancel => node,
+            _ => return cancel_promotion(client, &volume, &name).await,
+        };
 
         let request = PromoteRequest { node: node.clone(), accept_data_loss };
         let path = Endpoint::PromoteVolume(&volume.volume).path();
@@ -55,7 +65,7 @@ impl Promote {
                 }
                 if volume.is_down(&node) {
                     return Err(CommandError::Failed(format!(
-                        "{node} has gone down. It promotes its copy when it is back, unless the other copy is usable by then: see 'skein volume ls'"
+                        "{node} has gone down. It promotes its copy when it is back, unless the other copy is usable by then. To cancel: skein volume promote --cancel -n {namespace} {name}"
                     )));
                 }
 
@@ -66,6 +76,23 @@ impl Promote {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+async fn cancel_promotion(
+    client: &Client,
+    volume: &ReplicatedVolume,
+    name: &str,
+) -> Result<(), CommandError> {
+    let path = Endpoint::CancelVolumePromotion(&volume.volume).path();
+    let volumes: Vec<ReplicatedVolume> = client.delete(&path).await.map_err(explain_unknown_route)?;
+    if volumes.is_empty() {
+        return Err(CommandError::NotFound(format!(
+            "volume {name} has no pending promotion: see its primary in 'skein volume inspect {name}'"
+        )));
+    }
+
+    println!("Cancelled the promotion. Both copies of volume {name} are unchanged.");
+    Ok(())
 }
 
 fn report_promotion(volume: &ReplicatedVolume, name: &str, node: &str) -> Result<(), CommandError> {

@@ -40,6 +40,8 @@ pub struct Context {
     pub name: String,
     /// The files that it was read from.
     pub paths: Vec<PathBuf>,
+    /// The files with private keys and tokens that those refer to, for any user.
+    pub key_files: Vec<PathBuf>,
     /// Names the context and its file, for messages.
     pub title: String,
     /// `HOST:PORT` of the kubeconfig's server, then of the other nodes.
@@ -77,13 +79,16 @@ impl<'a> Entry<'a> {
     }
 
     /// The file that a field names, relative to the kubeconfig.
+    fn file_path(&self, field: &str) -> Option<PathBuf> {
+        Some(self.path.parent().unwrap_or(self.path).join(self.text(field)?))
+    }
+
     fn file(&self, field: &str) -> Result<Option<Vec<u8>>, String> {
-        let read = |name| {
-            let path = self.path.parent().unwrap_or(self.path).join(name);
+        let read = |path: PathBuf| {
             std::fs::read(&path)
                 .map_err(|error| format!("cannot read its {field} {}: {error}", path.display()))
         };
-        self.text(field).map(read).transpose()
+        self.file_path(field).map(read).transpose()
     }
 
     fn data_or_file(&self, field: &str) -> Result<Option<Vec<u8>>, String> {
@@ -162,6 +167,7 @@ pub fn load(paths: &[PathBuf], context: Option<&str>) -> Result<Context, String>
     Ok(Context {
         name: name.into(),
         paths: paths.into(),
+        key_files: files().flat_map(key_files).collect(),
         servers: servers(cluster).map_err(context_error)?,
         server_name: server_name
             .try_into()
@@ -172,6 +178,13 @@ pub fn load(paths: &[PathBuf], context: Option<&str>) -> Result<Context, String>
         namespace: context.text("namespace").map(String::from),
         title,
     })
+}
+
+fn key_files(file: Entry<'_>) -> Vec<PathBuf> {
+    let entries = file.fields["users"].as_array().into_iter().flatten();
+    let users = entries.map(|entry| Entry { fields: &entry["user"], ..file });
+
+    users.flat_map(|user| ["client-key", "tokenFile"].map(|field| user.file_path(field))).flatten().collect()
 }
 
 fn roots(cluster: Entry<'_>) -> Result<RootCertStore, String> {

@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 use tar::{EntryType, Header};
@@ -87,6 +87,15 @@ impl Listing {
     /// The total size of the files.
     pub fn bytes(&self) -> u64 {
         self.entries.iter().filter(|entry| entry.metadata.is_file()).map(|entry| entry.metadata.len()).sum()
+    }
+
+    /// The path under which a file is listed. That differs from `file` if there are links to it.
+    pub fn find(&self, file: &Path) -> Option<&Path> {
+        let wanted = fs::metadata(file).ok()?;
+        let is_same =
+            |entry: &&Entry| entry.metadata.dev() == wanted.dev() && entry.metadata.ino() == wanted.ino();
+
+        self.entries.iter().find(is_same).map(|entry| entry.source.as_path())
     }
 
     /// After an error, `to` may have received the archive's end marker, so the caller must report the error separately.

@@ -107,6 +107,7 @@ async fn cluster(nodes: &[Node]) -> (Remote, Log) {
     let context = Context {
         name: String::new(),
         paths: Vec::new(),
+        key_files: Vec::new(),
         title: "test".into(),
         servers,
         server_name: pki::SERVER_NAME.try_into().unwrap(),

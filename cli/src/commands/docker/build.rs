@@ -274,6 +274,8 @@ impl Build {
         request.logins = String::from_utf8_lossy(&images::logins_for(client, &images).await?).into();
 
         let files = contexts.list(&request.build.options.ignore)?;
+        remote::warn_about_credentials(client, &files);
+
         let mut progress = Progress::new(style);
         let lines = remote::start(client, &self.namespace, &request, files, &mut progress).await?;
         follow_build(lines, progress, export, REMOTE_SILENCE_TIMEOUT_MS).await

@@ -164,6 +164,7 @@ fn users_build_and_deploy_from_outside() {
 
     run_in_order(cases![
         administrator_builds_a_local_context(admin),
+        build_warns_about_credentials_in_its_context(world),
         building_needs_its_own_role(ann, bob),
         users_see_and_share_their_own_repositories(ann, bob),
         tenant_reads_only_images_that_it_may_pull(ann, bob),
@@ -198,6 +199,30 @@ fn administrator_builds_a_local_context(admin: &Laptop<'_>) {
     admin.fails("rm app/.dockerignore; skein build app", "exclude some in .dockerignore");
     admin.fails("rm -r app/huge app/blob; skein build --platform linux/s390x app", "this node builds only");
     admin.fails(&admin.build("", "FROM small:1\nRUN exit 3"), "Dockerfile:2: the command exited with code 3");
+}
+
+fn build_warns_about_credentials_in_its_context(world: &World) {
+    let laptop = Laptop::new(world, "careless", "");
+    let warning = "the build context contains";
+    let build = laptop.build("", "FROM small:1");
+    assert!(!laptop.prints(&build, "Built").contains(warning));
+
+    // The kubeconfig in use is a link to a file in the context.
+    laptop.prints("mv config app/me.yaml; ln -s app/me.yaml config", "");
+    let output = laptop.prints(&build, "Built");
+    assert!(output.contains("contains your kubeconfig") && output.contains("app/me.yaml"), "{output}");
+
+    laptop.write("app/.dockerignore", "*.yaml");
+    assert!(!laptop.prints(&build, "Built").contains(warning));
+
+    // Its key moves to a file in a named context.
+    laptop.prints(
+        "mkdir keys; sed -n 's/.*client-key-data: //p' config | base64 -d >keys/me.key
+        sed -i 's|client-key-data: .*|client-key: keys/me.key|' config",
+        "",
+    );
+    let output = laptop.prints(&laptop.build("--build-context keys=keys", "FROM small:1"), "Built");
+    assert!(output.contains("contains a key or token") && output.contains("keys/me.key"), "{output}");
 }
 
 fn building_needs_its_own_role(ann: &Laptop<'_>, bob: &Laptop<'_>) {

@@ -1,5 +1,6 @@
 //! `skein build` through a kubeconfig: sends the contexts to a node, without the files that `.dockerignore` excludes.
 
+use std::collections::BTreeSet;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use tokio::sync::mpsc::{self, Sender};
 use super::progress::Progress;
 use crate::client::{self, Client, ClientError, Lines};
 use crate::commands::CommandError;
+use crate::output;
 
 const CHUNK_BYTES: usize = 128 << 10;
 const BUFFERED_CHUNKS: usize = 8;
@@ -72,6 +74,23 @@ impl Contexts {
         }
 
         Ok(listing)
+    }
+}
+
+/// `COPY .` would put the user's credential into the image.
+pub fn warn_about_credentials(client: &Client, files: &Listing) {
+    let Some(kubeconfig) = client.context() else { return };
+
+    for (paths, description) in
+        [(&kubeconfig.paths, "your kubeconfig"), (&kubeconfig.key_files, "a key or token of your kubeconfig")]
+    {
+        let found: BTreeSet<&Path> = paths.iter().filter_map(|path| files.find(path)).collect();
+        for path in found {
+            output::warn(&format!(
+                "the build context contains {description}, {}, which COPY can put into the image: move it out of the context, or add it to .dockerignore",
+                path.display()
+            ));
+        }
     }
 }
 

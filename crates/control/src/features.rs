@@ -105,3 +105,17 @@ pub const OIDC: Version = Version(6);
 pub const POD_LISTENERS: Version = Version(6);
 /// Notifications to webhooks, and the heartbeat.
 pub const NOTIFICATIONS: Version = Version(6);
+
+/// The version of every feature that 0.4.0 adds. Earlier versions belong to released binaries, which would not
+/// understand a new feature that is gated on them.
+pub const RELEASE_0_4: Version = Version(7);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_features_need_the_newest_version() {
+        assert_eq!(RELEASE_0_4, raft_store::Supported::OURS.newest);
+    }
+}

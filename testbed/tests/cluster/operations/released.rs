@@ -136,6 +136,8 @@ fn backup_of_ab0409d_is_restored() {
 
 /// The layer of `jane/note:1` in the data of 469c8bf.
 const NOTE_LAYER: &str = "401ddcdfe8eb94a4c8b2fad64c864bf6e6f6e31671c590f098c3b79e91a335b2";
+/// What `db-0` wrote to its volume in that cluster.
+const FIRST_START: &str = "first-start-1798465610\n";
 
 #[test]
 fn stores_of_469c8bf_open_with_all_their_data() {
@@ -146,17 +148,8 @@ fn stores_of_469c8bf_open_with_all_their_data() {
     assert_widget_keeps_its_rule_and_owner(world);
 
     load_tools(world);
-    assert_database_has_its_first_start(world);
-
-    // Each run appends a line to a file in its volume and to one in its writable layer.
-    let read = "skein cp stopped:/f /srv/f && skein cp stopped:/notes/f /srv/g && cat /srv/f /srv/g";
-    sh(world, 0, "skein start stopped");
-    world.until("the container has run again with its data", || {
-        world.host(0).run(["sh", "-c", read]).unwrap().stdout == "one\n".repeat(4)
-    });
-    let stopped_pod = world.get(0, "pod", "stopped");
-    assert_eq!(stopped_pod["spec"]["nodeName"], "host2");
-    assert_eq!(stopped_pod["metadata"]["annotations"]["skein.dev/network"], "shop");
+    assert_database_has_its_first_start(world, FIRST_START);
+    assert_container_restarts_with_its_data(world);
 }
 
 #[test]
@@ -197,8 +190,54 @@ fn restic_repository_of_469c8bf_is_restored() {
 
     load_tools(world);
     sh(world, 0, "skein scale statefulset/db --replicas 1");
-    assert_database_has_its_first_start(world);
+    assert_database_has_its_first_start(world, FIRST_START);
     assert_eq!(sh(world, 1, "skein run --rm -v notes:/notes tools:1 cat /notes/f"), "one\n");
+}
+
+#[test]
+fn stores_of_d64dd23_open_with_all_their_data() {
+    let world = &open_stores("d64dd23");
+    // Through the node that has no copy of the image.
+    jane_pulls_her_image(world, 1, "77af55d8f0b1c3e91c596f9fb186980e3716a8fe0a303cfa38b931ccf5b4937d");
+    assert_policy_and_receiver_are_kept(world);
+
+    load_tools(world);
+    assert_database_has_its_first_start(world, "first-start-1798730355\n");
+    assert_container_restarts_with_its_data(world);
+
+    // The release began this rotation. The objects include a Secret from before it, and one from after.
+    expect_success(world, 0, "skein cluster rotate --finish");
+    assert_objects_unchanged(world, "d64dd23");
+}
+
+#[test]
+fn backup_of_d64dd23_is_restored() {
+    let key = "skein-recovery1.d928143c3b88d4bf03179e0b50584ed6553652a335ee334f6b9cc666b344f045";
+    let world = &restore_backup("d64dd23", key);
+
+    jane_logs_in(world, 0);
+    assert_secret_is_readable(world);
+    assert_policy_and_receiver_are_kept(world);
+}
+
+fn assert_policy_and_receiver_are_kept(world: &World) {
+    let refusal = world.fails(0, &["skein", "create", "configmap", "forbidden"]);
+    assert!(refusal.contains("no-forbidden"), "{refusal}");
+
+    let receivers = sh(world, 0, "skein notifications ls");
+    assert!(receivers.lines().any(|row| row.starts_with("local ")), "{receivers}");
+}
+
+fn assert_container_restarts_with_its_data(world: &World) {
+    // Each run appends a line to a file in its volume and to one in its writable layer.
+    let read = "skein cp stopped:/f /srv/f && skein cp stopped:/notes/f /srv/g && cat /srv/f /srv/g";
+    sh(world, 0, "skein start stopped");
+    world.until("the container has run again with its data", || {
+        world.host(0).run(["sh", "-c", read]).unwrap().stdout == "one\n".repeat(4)
+    });
+    let stopped_pod = world.get(0, "pod", "stopped");
+    assert_eq!(stopped_pod["spec"]["nodeName"], "host2");
+    assert_eq!(stopped_pod["metadata"]["annotations"]["skein.dev/network"], "shop");
 }
 
 fn assert_secret_is_readable(world: &World) {
@@ -206,10 +245,10 @@ fn assert_secret_is_readable(world: &World) {
     assert_eq!(sh(world, 0, read), "sealed-at-rest");
 }
 
-fn assert_database_has_its_first_start(world: &World) {
+fn assert_database_has_its_first_start(world: &World, expected: &str) {
     let read = ["skein", "exec", "db-0", "--", "cat", "/d/index.html"];
     world.until("db-0 runs", || world.host(0).run(read).unwrap().success());
-    assert_eq!(world.run(0, &read), "first-start-1798465610\n");
+    assert_eq!(world.run(0, &read), expected);
 }
 
 fn assert_widget_keeps_its_rule_and_owner(world: &World) {

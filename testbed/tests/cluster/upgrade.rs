@@ -4,6 +4,7 @@
 
 mod credentials;
 mod from_469c8bf;
+mod from_d64dd23;
 mod release;
 mod stateful;
 

@@ -48,8 +48,7 @@ BENCH = $(or $(BENCH_$(PROFILE)),$(error PROFILE must be dist or perf, not '$(PR
 SIM = scripts/cargo.sh test --locked --profile $(SIM_PROFILE) -p raft-store --test sim -- --ignored --nocapture
 SIM_PROFILE := sim
 
-help: ## Show this list
-	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | while IFS=$$'\t' read -r target text; do printf '  make %-13s %s\n' "$$target" "$$text"; done
+##@ Everyday
 
 demo: ## Run nginx and Redis on a local three-node cluster, and kill a node (needs root; ARGS=--once exits when done; SKEIN_BIN=FILE runs that binary and compiles nothing)
 	@exec scripts/demo.sh $(ARGS)
@@ -65,6 +64,15 @@ test: ## Run all tests (needs root; ARGS are passed to nextest)
 lint: ## Check formatting, clippy, licenses, banned crates, advisories, rustdoc, TypeScript, Python and shell scripts
 	@scripts/setup.sh lint
 	@scripts/lint.sh
+
+package: ## Build a .deb, a tarball, install.sh and checksums in target/dist (ARCH=arm64 cross-compiles into target/dist/arm64; SKEIN_BIN=FILE packages that binary)
+	@scripts/setup.sh package $(ARCH)
+	@scripts/package.sh
+
+##@ Other targets (`.ci/run help` lists the test stages)
+
+help: ## Show this list
+	@awk -F ':.*## ' '/^##@ / { print separator substr($$0, 5) ":"; separator = "\n" } /^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 fmt: ## Format the source code
 	@scripts/setup.sh
@@ -166,7 +174,3 @@ perf: ## Build optimized binaries with symbols and frame pointers, for profiling
 release: ## Build a static, stripped binary: target/dist/skein (ARCH=arm64 cross-compiles into target/dist/arm64)
 	@scripts/setup.sh $(ARCH)
 	@scripts/release.sh
-
-package: ## Build a .deb, a tarball, install.sh and checksums in target/dist (ARCH=arm64 cross-compiles into target/dist/arm64; SKEIN_BIN=FILE packages that binary)
-	@scripts/setup.sh package $(ARCH)
-	@scripts/package.sh

@@ -45,7 +45,7 @@ define BENCH_perf
 @$(ENV); unset SKEIN_BIN; $(PERF_TESTBED) bench
 endef
 BENCH = $(or $(BENCH_$(PROFILE)),$(error PROFILE must be dist or perf, not '$(PROFILE)'))
-SIM = scripts/cargo.sh test --locked --profile $(SIM_PROFILE) -p raft-store --test sim -- --ignored --nocapture
+SIM = scripts/cargo-test.sh --profile $(SIM_PROFILE) -p raft-store --test sim -- --ignored --nocapture
 SIM_PROFILE := sim
 
 ##@ Everyday
@@ -105,7 +105,7 @@ sim-speed: ## Measure the simulator's speed relative to real time
 
 sim-planted: ## Check that the simulator finds every deliberately injected bug
 	@scripts/setup.sh
-	@scripts/cargo.sh test --locked --workspace --features raft-store/planted-bugs --test sim -- --nocapture --test-threads=2 planted
+	@scripts/cargo-test.sh --workspace --features raft-store/planted-bugs --test sim -- --nocapture --test-threads=2 planted
 
 chaos: ## Check workloads, images, fencing and networks under random faults and maintenance: MINUTES=5 NODES=3 SEED=… (needs root; ARGS='-f SCENARIO')
 	@$(SETUP_CLUSTER) demo
@@ -119,7 +119,7 @@ chaos-store: ## Check the store's consistency while real agents are killed, paus
 
 fuzz: ## Fuzz every decoder on two cores: SECONDS=60 (in total) TARGET=… SEED=…
 	@scripts/setup.sh
-	@SKEIN_FUZZ_SECONDS=$(SECONDS) SKEIN_FUZZ_TARGET=$(TARGET) SKEIN_FUZZ_SEED=$(SEED) scripts/cargo.sh test --locked --release -p testbed --test fuzz -- --ignored --nocapture fuzz_for_the_configured_time
+	@SKEIN_FUZZ_SECONDS=$(SECONDS) SKEIN_FUZZ_TARGET=$(TARGET) SKEIN_FUZZ_SEED=$(SEED) scripts/cargo-test.sh --release -p testbed --test fuzz -- --ignored --nocapture fuzz_for_the_configured_time
 
 fuzz-guided: ## Fuzz the hand-written parsers with cargo-fuzz: SECONDS=60 (each) TARGET=…
 	@scripts/setup.sh fuzz

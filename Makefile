@@ -27,7 +27,8 @@ ARCH ?=
 export ARCH
 # Handed to leaks.
 PODS ?= 200
-# The build that bench and bench-store measure: dist is what `make release` ships, perf what `make perf` builds.
+# The build that bench and bench-store measure: dist is what `make release` ships, perf what `make perf` builds. chaos and
+# chaos-store default to perf.
 PROFILE ?= dist
 
 ENV := . scripts/env.sh
@@ -45,6 +46,15 @@ define BENCH_perf
 @$(ENV); unset SKEIN_BIN; $(PERF_TESTBED) bench
 endef
 BENCH = $(or $(BENCH_$(PROFILE)),$(error PROFILE must be dist or perf, not '$(PROFILE)'))
+define CHAOS_dist
+@ARCH= scripts/release.sh skein testbed
+@$(ENV); SKEIN_BIN=$${SKEIN_BIN:-$$PWD/target/dist/skein} exec target/dist/skein-testbed
+endef
+define CHAOS_perf
+@scripts/perf.sh
+@$(ENV); $(PERF_TESTBED)
+endef
+CHAOS = $(or $(CHAOS_$(PROFILE)),$(error PROFILE must be dist or perf, not '$(PROFILE)'))
 SIM = scripts/cargo-test.sh --profile $(SIM_PROFILE) -p raft-store --test sim -- --ignored --nocapture
 SIM_PROFILE := sim
 
@@ -107,15 +117,14 @@ sim-planted: ## Check that the simulator finds every deliberately injected bug
 	@scripts/setup.sh
 	@scripts/cargo-test.sh --workspace --features raft-store/planted-bugs --test sim -- --nocapture --test-threads=2 planted
 
-chaos: ## Check workloads, images, fencing and networks under random faults and maintenance: MINUTES=5 NODES=3 SEED=… (needs root; ARGS='-f SCENARIO')
+chaos chaos-store: PROFILE := perf
+chaos: ## Check workloads, images, fencing and networks under random faults and maintenance: MINUTES=5 NODES=3 SEED=… (needs root; ARGS='-f SCENARIO'; PROFILE=dist tests the release binary)
 	@$(SETUP_CLUSTER) demo
-	@scripts/perf.sh
-	@$(ENV); $(PERF_TESTBED) chaos --minutes $(MINUTES) $(if $(NODES),--nodes $(NODES)) $(if $(SEED),--seed $(SEED)) $(ARGS)
+	$(CHAOS) chaos --minutes $(MINUTES) $(if $(NODES),--nodes $(NODES)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 chaos-store: ## Check the store's consistency while real agents are killed, paused and partitioned: SECONDS=60 HOSTS=3 VOTERS=… SEED=… (needs root)
 	@$(SETUP_CLUSTER) demo
-	@scripts/perf.sh
-	@$(ENV); $(PERF_TESTBED) chaos-store --seconds $(SECONDS) --hosts $(HOSTS) $(if $(VOTERS),--voters $(VOTERS)) $(if $(SEED),--seed $(SEED))
+	$(CHAOS) chaos-store --seconds $(SECONDS) --hosts $(HOSTS) $(if $(VOTERS),--voters $(VOTERS)) $(if $(SEED),--seed $(SEED))
 
 fuzz: ## Fuzz every decoder on two cores: SECONDS=60 (in total) TARGET=… SEED=…
 	@scripts/setup.sh

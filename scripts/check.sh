@@ -17,8 +17,8 @@ cargo fmt --all --check
 step "clippy"
 cargo clippy --locked --workspace --all-targets --features fuzz/libfuzzer -- -D warnings
 
-step "set-up"
-scripts/setup/test.sh
+step "scripts"
+scripts/test-scripts.sh
 
 step "unit tests, simulator and repository conventions"
 # Unit tests that need root say so in their names, and run in `make test`.

@@ -34,7 +34,7 @@ mapfile -t python < <(files '*.py' "${older_python[@]}" testbed/programs)
 step "shell"
 mapfile -t shell < <(files '*.sh' "${older_shell[@]}")
 # SC2317 takes functions that are called indirectly for unreachable code.
-shellcheck --external-sources --exclude SC2317 "${shell[@]}"
+shellcheck --external-sources --exclude SC2317 .ci/run "${shell[@]}"
 
 step "console"
 (cd cli/console && npm run --silent lint)

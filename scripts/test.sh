@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.."
 
 # The binaries as well as the tests: clusters of the testbed run the `skein` that was built beside them.
 scripts/build.sh --workspace --all-targets
-[ $# -gt 0 ] || scripts/setup/test.sh
+[ $# -gt 0 ] || scripts/test-scripts.sh
 
 nextest=(cargo nextest)
 if builds_as_caller; then

@@ -1,0 +1,7 @@
+#!/usr/bin/env bash
+# Runs the tests of the repository's own scripts. They need neither root nor a build.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+scripts/setup/test.sh
+.ci/test.sh

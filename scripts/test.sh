@@ -5,6 +5,7 @@ cd "$(dirname "$0")/.."
 . scripts/env.sh
 
 [ "$(id -u)" = 0 ] || { echo "test: needs root: namespaces, nft and containers are real here" >&2; exit 1; }
+command -v cargo-nextest >/dev/null || { echo "test: needs cargo-nextest: run 'scripts/setup.sh test'" >&2; exit 1; }
 
 # The binaries as well as the tests: clusters of the testbed run the `skein` that was built beside them.
 scripts/build.sh --workspace --all-targets
@@ -12,7 +13,6 @@ scripts/build.sh --workspace --all-targets
 
 nextest=(cargo nextest)
 if builds_as_caller; then
-    command -v cargo-nextest >/dev/null || { echo "test: needs cargo-nextest under sudo: run 'cargo install --locked cargo-nextest'" >&2; exit 1; }
     # nextest runs the tests as root, and compiles as the user through CARGO. It calls rustc directly, not through the user's rustup.
     nextest=(cargo-nextest nextest)
     export CARGO=$PWD/scripts/cargo.sh
@@ -30,12 +30,7 @@ if [ -n "${SKEIN_TEST_SLOWDOWN:-}" ]; then
     options+=(--config-file .cache/nextest.toml)
 fi
 
-if command -v cargo-nextest >/dev/null; then
-    "${nextest[@]}" run "${options[@]}" "$@"
-    # The simulator's own test: the same tests with bugs put in, which it has to find.
-    # (The whole workspace is named so that no other crate is built again.)
-    [ $# -gt 0 ] || "${nextest[@]}" run "${options[@]}" --features raft-store/planted-bugs --test sim planted
-else
-    echo "test: no cargo-nextest, using cargo test"
-    cargo test --locked --workspace --lib --bins --tests --no-fail-fast -- --test-threads=2 --skip upgrade:: --skip postgres:: --skip programs:: --skip termination::nginx:: --skip sabotage_fails
-fi
+"${nextest[@]}" run "${options[@]}" "$@"
+# The simulator's own test: the same tests with bugs put in, which it has to find.
+# (The whole workspace is named so that no other crate is built again.)
+[ $# -gt 0 ] || "${nextest[@]}" run "${options[@]}" --features raft-store/planted-bugs --test sim planted

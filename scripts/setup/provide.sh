@@ -38,7 +38,7 @@ for purpose in "$@"; do
         bench-compose | console | programs | vm-replicated) conda_forge compose "docker-compose=$COMPOSE" "docker-cli=$DOCKER_CLI" ;;&
         test)
             [ -n "${build:-}" ] || continue
-            cargo_tool cargo-nextest "$NEXTEST" || say "cargo-nextest could not be built: tests will run by cargo test"
+            cargo_tool cargo-nextest "$NEXTEST" || fail "cargo-nextest could not be built"
             ;;
         # Unoptimized, these are built in half the time and are still fast enough.
         lint) cargo_tool cargo-deny "$DENY" --no-default-features --debug || fail "cargo-deny could not be built" ;;

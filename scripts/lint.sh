@@ -46,7 +46,7 @@ if timeout 60 cargo deny --locked fetch db >/dev/null 2>&1; then
     step "advisories"
     cargo deny --locked check --hide-inclusion-graph advisories
 else
-    step "advisories NOT checked: the advisory database cannot be reached from here"
+    echo "SKIPPED: advisories, because their database cannot be reached"
 fi
 
 step "clippy"

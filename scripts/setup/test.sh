@@ -8,7 +8,7 @@ umask 022
 cd "$(dirname "$0")/../.."
 
 if ! command -v apt-get >/dev/null; then
-    echo "setup tests: skipped, because this system has no apt"
+    echo "SKIPPED: the tests of the set-up, because this system has no apt"
     exit 0
 fi
 

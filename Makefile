@@ -7,6 +7,8 @@ SHELL := /bin/bash
 
 # Handed to demo, chaos, bench, check and test: make demo ARGS=--once, make test ARGS='-E "package(api)"'
 ARGS ?=
+# Handed to check.
+CRATE ?=
 # Handed to sim. (SECONDS itself is bash's.)
 SEEDS ?= 100
 FROM ?= 1000
@@ -63,9 +65,9 @@ SIM_PROFILE := sim
 demo: ## Run nginx and Redis on a local three-node cluster, and kill a node (needs root; ARGS=--once exits when done; SKEIN_BIN=FILE runs that binary and compiles nothing)
 	@exec scripts/demo.sh $(ARGS)
 
-check: ## Run the format check, clippy, the unit tests and the simulator (needs no root and installs nothing; ARGS are passed to nextest)
+check: ## Run the format check, clippy, the unit tests and the simulator (needs no root and installs nothing; CRATE=NAME checks only that crate; ARGS are passed to nextest)
 	@scripts/setup.sh --no-install check
-	@scripts/check.sh $(ARGS)
+	@CRATE=$(CRATE) scripts/check.sh $(ARGS)
 
 test: ## Run all tests (needs root; ARGS are passed to nextest)
 	@$(SETUP_TESTS)

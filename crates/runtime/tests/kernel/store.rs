@@ -302,13 +302,8 @@ fn an_archive_written_by_skopeo_loads() {
     skopeo.arg(format!("oci-archive:{}", source.display()));
     skopeo.arg(format!("oci-archive:{}:box:2", copy.display()));
 
-    match skopeo.status() {
-        Ok(status) => assert!(status.success()),
-        Err(error) => {
-            eprintln!("skipped: install skopeo to run this test ({error})");
-            return;
-        }
-    }
+    let status = skopeo.status().expect("this test needs skopeo: run 'scripts/setup.sh test'");
+    assert!(status.success());
 
     let loaded = dir.open().load_archive(std::fs::read(&copy).unwrap().as_slice(), None).unwrap();
     assert_eq!((loaded[0].name.as_deref(), loaded[0].manifest), (Some("box:2"), small_archive().manifest));

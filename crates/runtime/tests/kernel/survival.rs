@@ -201,19 +201,19 @@ fn interrupted_removal_is_finished() {
     });
 }
 
-/// Another OCI runtime with crun's command line, where one is installed (Debian's runc).
+/// Another OCI runtime with crun's command line.
 #[test]
 fn runc_can_replace_the_built_in_runtime() {
-    // Debian's runc, or that of Docker's containerd.io.
-    let candidates = ["/usr/sbin/runc", "/usr/bin/runc"].map(std::path::Path::new);
-    let Some(runc) = candidates.into_iter().find(|path| path.exists()) else {
-        eprintln!("skipped: install runc to run this test");
-        return;
-    };
+    // Debian's runc is in /usr/sbin, which is not on every PATH.
+    let search_path = format!("/usr/sbin:/usr/bin:{}", std::env::var("PATH").unwrap_or_default());
+    let runc = std::env::split_paths(&search_path)
+        .map(|directory| directory.join("runc"))
+        .find(|path| path.exists())
+        .expect("this test needs runc: run 'scripts/setup.sh test'");
 
     on_host(async |host| {
         host.kill_agent();
-        host.config.oci_runtime = runtime::OciRuntime::Program(runc.to_owned());
+        host.config.oci_runtime = runtime::OciRuntime::Program(runc.clone());
         host.open().await.unwrap();
         let (log, exit) =
             host.run_in_new_pod("p1", |_| {}, "echo out; grep Seccomp: /proc/self/status; exit 4").await;

@@ -30,7 +30,20 @@ if [ -n "${SKEIN_TEST_SLOWDOWN:-}" ]; then
     options+=(--config-file .cache/nextest.toml)
 fi
 
-"${nextest[@]}" run "${options[@]}" "$@"
+# A test that needs one cgroup version says so in its name, and fails without it. A hybrid machine has both.
+skips=()
+missing_versions=()
+[ -e /sys/fs/cgroup/freezer ] || missing_versions+=(v1)
+[ -e /sys/fs/cgroup/cgroup.controllers ] || [ -e /sys/fs/cgroup/unified/cgroup.controllers ] || missing_versions+=(v2)
+
+for version in "${missing_versions[@]}"; do
+    skips+=(--skip "_needs_cgroup_$version")
+    # A filter may not select them at all. nextest counts them as skipped in either case.
+    [ $# -gt 0 ] || echo "SKIPPED: the tests named *_needs_cgroup_$version, because this machine has no cgroup $version"
+done
+[[ " $* " = *" -- "* ]] || skips=(-- "${skips[@]}")
+
+"${nextest[@]}" run "${options[@]}" "$@" "${skips[@]}"
 # The simulator's own test: the same tests with bugs put in, which it has to find.
 # (The whole workspace is named so that no other crate is built again.)
 [ $# -gt 0 ] || "${nextest[@]}" run "${options[@]}" --features raft-store/planted-bugs --test sim planted

@@ -97,7 +97,7 @@ check_cgroup2-kernel() {
 
     test_workstation "${suites[@]}" runtime/runtime-host
     for name in "${suites[@]}"; do
-        run_tests "$name"
+        run_tests "$name" '--skip _needs_cgroup_v1'
     done
     # This kernel has WireGuard.
     run_tests netfabric/kernel '--ignored encryption'

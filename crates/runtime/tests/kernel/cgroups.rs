@@ -27,12 +27,10 @@ fn cgroups_are_read_only_unless_privileged() {
 }
 
 #[test]
-fn a_pod_with_frozen_nested_v1_cgroups_is_removed() {
-    on_host(async |host| {
-        if !Path::new("/sys/fs/cgroup/freezer").exists() {
-            return;
-        }
+fn a_pod_with_frozen_nested_cgroups_is_removed_needs_cgroup_v1() {
+    assert!(Path::new("/sys/fs/cgroup/freezer").exists(), "this test needs cgroup v1");
 
+    on_host(async |host| {
         let uid = host.create_pod("p1").await;
         let script = "set -e; cd /sys/fs/cgroup; for tree in *; do mkdir -p $tree/a/b; done; test -d devices/a; \
             sleep 1000 & echo $! > freezer/a/b/cgroup.procs; echo FROZEN > freezer/a/b/freezer.state; \
@@ -45,7 +43,7 @@ fn a_pod_with_frozen_nested_v1_cgroups_is_removed() {
 }
 
 #[test]
-fn exec_joins_a_nested_v2_cgroup() {
+fn exec_joins_a_nested_cgroup_needs_cgroup_v2() {
     on_v2_host(async |host| {
         let uid = host.create_pod("p1").await;
         // What docker:dind does first, and a threaded cgroup, whose processes cannot be listed.
@@ -70,7 +68,7 @@ fn exec_joins_a_nested_v2_cgroup() {
 }
 
 #[test]
-fn v1_hierarchy_on_a_v2_host_is_ignored() {
+fn extra_v1_hierarchy_is_ignored_needs_cgroup_v2() {
     on_v2_host(async |host| {
         // A hierarchy without controllers takes none away from the machine.
         let mount_point = host.tmpfs("v1");

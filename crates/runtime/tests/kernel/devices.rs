@@ -97,7 +97,7 @@ fn only_a_privileged_container_opens_a_disk_on_this_host() {
 }
 
 #[test]
-fn only_a_privileged_container_opens_a_disk_on_cgroup_v2() {
+fn only_a_privileged_container_opens_a_disk_needs_cgroup_v2() {
     on_v2_host(only_a_privileged_container_opens_a_disk);
 }
 

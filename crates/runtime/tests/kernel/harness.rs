@@ -39,6 +39,8 @@ pub fn on_host(test: impl AsyncFnOnce(&mut Host)) {
 }
 
 /// Like `on_host`, with cgroup v2 only. On a hybrid machine, the controllers bound to v1 are unavailable.
+///
+/// End the test's name with `_needs_cgroup_v2`, so that `make test` reports it as skipped on a machine with only v1.
 pub fn on_v2_host(test: impl AsyncFnOnce(&mut Host)) {
     enter_namespace();
     let unified = Path::new(CGROUP_ROOT).join("unified");
@@ -50,6 +52,7 @@ pub fn on_v2_host(test: impl AsyncFnOnce(&mut Host)) {
         move_mount(Path::new(BASE_DIRECTORY), CGROUP_ROOT).unwrap();
     }
 
+    assert!(Path::new(CGROUP_ROOT).join("cgroup.controllers").exists(), "this test needs cgroup v2");
     run_test(test);
 }
 

@@ -59,15 +59,12 @@ fn a_new_agent_finds_containers_exit_codes_and_logs() {
 
 /// systemd kills everything in a unit's cgroup, so shims must leave the agent's, including those of older agents.
 #[test]
-fn shims_have_cgroups_of_their_own() {
-    let Some(root) = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"]
+fn shims_have_cgroups_of_their_own_needs_cgroup_v2() {
+    let root = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"]
         .map(std::path::Path::new)
         .into_iter()
         .find(|root| root.join("cgroup.controllers").exists())
-    else {
-        eprintln!("skipped: no cgroup2 file system");
-        return;
-    };
+        .expect("this test needs cgroup v2");
 
     on_host(async |host| {
         host.create_pod("p1").await;

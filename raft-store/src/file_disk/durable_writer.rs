@@ -203,13 +203,17 @@ mod tests {
     fn rejected_direct_write_falls_back_to_the_cache() {
         let mut fixture = Fixture::new("refused");
         let mut write = fixture.writer.prepare(0, &[4; SECTOR]).unwrap();
-        if write.direct.is_none() {
-            // The filesystem does not support `O_DIRECT` (an old tmpfs). The other tests cover the fallback.
-            return;
-        }
 
         // Misalign the write, as it would be on a device with larger sectors.
         write.offset = 8;
+
+        // A tmpfs has no `O_DIRECT`, or accepts any alignment. This file also fails with `EINVAL`, on all but a number.
+        let checks_alignment = write.direct.as_ref().is_some_and(|direct| direct.write_at(&[0], 8).is_err());
+        if !checks_alignment {
+            let rejecting = File::options().write(true).open("/proc/self/oom_score_adj").unwrap();
+            write.direct = Some(Arc::new(rejecting));
+        }
+
         let result = write.perform();
         assert!(write.is_direct_rejected);
 

@@ -2,6 +2,8 @@
 //!
 //! Each case uses its own object names, injects no faults and measures no time.
 
+use testbed::formation::Formation;
+
 use crate::support::cases::{Stage, cases, run_stages};
 use crate::support::world::World;
 use crate::{api, cli, docker, images, network, security, storage, workloads};
@@ -10,7 +12,11 @@ const CONCURRENCY: usize = 4;
 
 #[test]
 fn short_cases_on_one_cluster() {
-    let world = &World::cluster(3, "shared");
+    let world = &World::without_agents(3, "shared");
+    storage::replicated::hide_drbd_utils(world);
+
+    world.start_agents(world.testbed.hosts()).unwrap();
+    world.form_cluster();
     world.write_kubeconfig();
 
     // The longest cases start first. Not every case removes its objects, and a few list all objects of a kind, so the

@@ -7,15 +7,16 @@ use super::volumes::{claim, pod_using};
 use crate::support::shell::{expect_exit, sh};
 use crate::support::world::World;
 
-/// Creates a claim of the replicated class, and a pod of the same name that mounts it.
-fn create_claim_and_pod(world: &World, name: &str) {
-    let tools = world.run(0, &["sh", "-c", "command -v drbdadm || true"]);
-    assert_eq!(
-        tools.trim(),
-        "",
-        "the nodes share this machine's programs, which must not include drbd-utils"
-    );
+/// The nodes share this machine's programs, but what they delete is gone only from their own root. Call this before
+/// the agents start, because they stop checking once they have found DRBD.
+pub fn hide_drbd_utils(world: &World) {
+    for index in 0..world.testbed.hosts().len() {
+        sh(world, index, "rm -f /sbin/drbdadm /usr/sbin/drbdadm /bin/drbdadm /usr/bin/drbdadm");
+    }
+}
 
+/// Creates a claim of the replicated class, and a pod of the same name that mounts it. Needs [`hide_drbd_utils`].
+fn create_claim_and_pod(world: &World, name: &str) {
     let mut replicated_claim = claim(name);
     replicated_claim["spec"]["storageClassName"] = json!("replicated");
     world.apply(0, &replicated_claim);

@@ -5,3 +5,4 @@ cd "$(dirname "$0")/.."
 
 scripts/setup/test.sh
 .ci/test.sh
+testbed/vm/assertions-test.sh

@@ -73,7 +73,7 @@ test_workstation() {
 }
 
 expect_no_cgroups() {
-    expect "cgroup2: cgroups that the tests left" "$(on 1 'find /sys/fs/cgroup -path "*/skein*" -type d')" ""
+    expect "cgroup2: cgroups that the tests left" "$(on 1 'find /sys/fs/cgroup -ignore_readdir_race -path "*/skein*" -type d')" ""
 }
 
 check_cgroup2() {

@@ -19,6 +19,7 @@ if [ $# -gt 0 ]; then checks=("$@"); fi
 [ -f target/dist/SHA256SUMS ] || { echo "vm: there is no package: 'make package' makes it" >&2; exit 1; }
 work=$(mktemp -d /var/tmp/skein-vm.XXXXXX)
 . testbed/vm/machines.sh
+. testbed/vm/assertions.sh
 . testbed/vm/systems.sh
 . testbed/vm/upgrade.sh
 . testbed/vm/upgrade-features.sh
@@ -33,11 +34,6 @@ work=$(mktemp -d /var/tmp/skein-vm.XXXXXX)
 . testbed/vm/cgroup2.sh
 trap 'testbed down >/dev/null; rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM
-
-ok() { echo "ok   $*"; }
-fail() { echo "FAIL $*"; touch "$work/failed"; }
-# expect WHAT SEEN RIGHT
-expect() { if [ "$2" = "$3" ]; then ok "$1: $2"; else fail "$1: $2 instead of $3"; fi; }
 
 # busybox_image ARCH FILE
 busybox_image() {
@@ -168,7 +164,7 @@ check_removal() {
     local before
     alone 'bash install.sh skein_*.deb'
     before=$(sleeper)
-    expect "removal: a member refuses" "$(on 3 'apt-get purge -y skein 2>&1' | grep -o 'the package was not removed')" "the package was not removed"
+    expect "removal: a member refuses" "$(refusal on 3 apt-get purge -y skein | grep -o 'the package was not removed')" "the package was not removed"
     expect "removal: its container and agent" "$(sleeper) $(on 3 systemctl is-active skein)" "$before active"
     quietly 3 'mkdir -p /var/lib/skein/backups && skein cluster backup /var/lib/skein/backups/last && systemctl stop skein && skein node reset --yes'
     quietly 3 'echo "SKEIN_FLAGS=--docker-socket --docker-socket-group users" >/etc/default/skein && systemctl start skein'
@@ -176,9 +172,8 @@ check_removal() {
     quietly 3 'apt-get remove -y skein'
     expect "removal: traces after a reset" "$(traces 3)" ""
     quietly 3 'apt-get purge -y skein'
-    expect "removal: files after a purge" "$(on 3 'find /etc /usr -name "*skein*"; find /var/lib/skein -type f ! -empty ! -path "*/backups/*"; ls /var/lib/skein/backups/last')" /var/lib/skein/backups/last
+    expect "removal: files after a purge" "$(on 3 'find /etc /usr -name "*skein*" && find /var/lib/skein -type f ! -empty ! -path "*/backups/*" && ls /var/lib/skein/backups/last')" /var/lib/skein/backups/last
 }
-traces() { on "$1" 'ls -d /sys/fs/cgroup/skein /run/skein 2>/dev/null; find /run -maxdepth 1 -lname "/run/skein/*"; ip -o link | grep -o " sk[^:]*"; nft list tables | grep skein; pgrep -a skein' || true; }
 
 # Three machines of the first release get a binary whose agent does not start, then today's package.
 check_upgrade() {
@@ -241,7 +236,7 @@ check_memory() {
     pod hog host1 'while :; do tail -c 300000000 /dev/zero & tail -c 300000000 /dev/zero & tail -c 300000000 /dev/zero; done'
     within 120 "memory ends" on 1 'journalctl -k | grep -q oom-kill:'
     remove hog least most
-    expect "memory: victims outside of pods" "$(on 1 'journalctl -k | grep oom-kill: | grep -vc "task_memcg=/skein/pod"')" 0
+    expect "memory: victims outside of pods" "$(on 1 journalctl -k | grep oom-kill: | sed '\|task_memcg=/skein/pod|d')" ""
 }
 
 check_swap() {
@@ -265,7 +260,7 @@ check_unit() {
         within 30 "the agent answers" on 1 skein get nodes >/dev/null 2>&1
         expect "unit: the container's process after '$command'" "$(process 1 stays)" "$before"
     done
-    expect "unit: left-over processes in the journal" "$(on 1 'journalctl -u skein | grep -ci "left-over process"')" 0
+    expect "unit: left-over processes in the journal" "$(count_lines '[Ll]eft-over process' on 1 journalctl -u skein)" 0
     remove stays
 }
 
@@ -298,7 +293,7 @@ check_drills() {
     before=$(process 2 drilled)
     on 2 systemd-run -q --unit second-sshd /usr/sbin/sshd -D -p 30022 -o PidFile=none
     within 20 "the second sshd listens" on 2 'ss -Hltn sport = 30022 | grep -q .'
-    expect "drills: by default" "$(on 1 'skein chaos kill host2 --yes 2>&1' | grep -o 'drills are disabled')" "drills are disabled"
+    expect "drills: by default" "$(refusal on 1 skein chaos kill host2 --yes | grep -o 'drills are disabled')" "drills are disabled"
     quietly 1 skein chaos enable
 
     drill isolate $length
@@ -311,7 +306,7 @@ check_drills() {
     if [ $late -ge -5 ] && [ $late -le 10 ]; then ok "drills: the kernel ends the isolation $late s late"; else fail "drills: the kernel ends the isolation $late s late"; fi
     on 2 systemctl start skein
     becomes "it returns" alive
-    expect "drills: leftover tables" "$(on 2 'nft list tables | grep -c skein_drill')" 0
+    expect "drills: leftover tables" "$(count_lines skein_drill on 2 nft list tables)" 0
 
     agent=$(unit)
     drill stop-agent $length
@@ -325,7 +320,7 @@ check_drills() {
     says "drills: containers of a killed node after a restart of its unit" 0 2 'pgrep -xf "sleep 1000000" | wc -l'
     expect "drills: the API and SSH while killed" "$(api) $(banner 22)" "silent SSH-"
     expect "drills: the status on another node" "$(on 3 skein chaos status -o json | jq -r '.drills[] | .kind + " " + .node')" "kill host2"
-    expect "drills: a second one" "$(on 1 'skein chaos isolate host3 --yes 2>&1' | grep -o 'would lose its quorum')" "would lose its quorum"
+    expect "drills: a second one" "$(refusal on 1 skein chaos isolate host3 --yes | grep -o 'would lose its quorum')" "would lose its quorum"
     quietly 3 skein chaos stop
     becomes "another node stops it" alive
     within 60 "the pod restarts" eval '[ "$(restarts)" = 1 ] && runs drilled' || true

@@ -92,14 +92,14 @@ docker_connections() {
     says "$when: pod to the unpublished port" closed 1 "$pod http://172.30.0.2 2>/dev/null || echo closed"
     says "$when: container to another network" closed 1 "$container http://172.30.0.2 2>/dev/null || echo closed"
 
-    says "$when: NetworkBlocked" 0 1 'skein get events -A | grep -c ForeignFirewall || true'
+    says "$when: NetworkBlocked" 0 1 'set -o pipefail; skein get events -A | sed -n /ForeignFirewall/p | wc -l'
     says "$when: net check" passed 1 'skein net check >/dev/null && echo passed'
-    says "$when: doctor's faults" "" 1 "skein doctor | sed '/FAULT/!d; /to sync a write/d'"
+    says "$when: doctor's faults" "" 1 "$DOCTOR | sed '/FAULT/!d; /to sync a write/d'"
 }
 from_outside() { testbed shell outside curl -s -m 5 --noproxy '*' "http://$1" || echo closed; }
 
 docker_reset() {
     quietly 1 'systemctl stop skein && skein node reset --yes'
-    expect "docker: skein's iptables rules after a reset" "$(on 1 'iptables-save | grep -c SKEIN' || true)" 0
+    expect "docker: skein's iptables rules after a reset" "$(count_lines SKEIN on 1 iptables-save)" 0
     expect "docker: its published port after a reset" "$(from_outside "$(address 1):8082")" here
 }

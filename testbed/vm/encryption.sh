@@ -101,6 +101,8 @@ encryption_on() {
     quietly 1 skein net check
     explains "doctor" 1 'skein doctor' 'WireGuard on port 7444/udp'
     keys=$(on 2 cat /var/lib/skein/member/encryption.json | jq -r '.keys[]')
+    # Otherwise the searches for it could not find anything.
+    expect "encryption: the private key in its file" "$(on 2 "grep -rls $keys /var/lib/skein/member" | grep -c 'member/encryption.json$')" 1
     expect "encryption: copies of a private key outside its file" \
         "$(on 2 "{ grep -rls $keys /var/lib/skein /run/skein; journalctl -u skein | grep $keys; } | grep -vc member/encryption.json" || true)" 0
     change rotate on
@@ -151,7 +153,8 @@ encryption_off() {
     new_captures
     flows "after it was turned off"
     within 10 "the capture holds the payload again" has_payload 2
-    expect "encryption: devices and MTU afterwards" "$(devices 2)$(on 2 'cat /sys/class/net/skp*/mtu')" 1450
+    expect "encryption: devices afterwards" "$(devices 2)" ""
+    expect "encryption: MTU afterwards" "$(on 2 'cat /sys/class/net/skp*/mtu')" 1450
 }
 
 encryption_members() {
@@ -168,7 +171,7 @@ encryption_members() {
     explains "doctor with a closed port" 1 'skein doctor' 'port 7444/udp is closed to or from host2'
     open_ports 2
     quietly 3 "$join"
-    expect "encryption: warnings of a join" "$(grep -i 'closed' "$work/said" || true)" ""
+    expect "encryption: warnings of a join" "$(sed -n /closed/Ip "$work/said")" ""
     for n in 0 1; do within 30 "host3 reaches the others" connects 3 10.42.$n.1; done
     sealed "while nodes join"
 
@@ -180,7 +183,8 @@ encryption_members() {
     within 60 "host2 refuses the removed key" eval '! connects 3 10.42.1.1'
     within 30 "host2 still reaches host1" connects 2 10.42.0.1
     on 3 'skein node reset --yes' >/dev/null
-    expect "encryption: traces after a reset" "$(devices 3)$(on 3 'ip route show root 247.114.0.0/15; find /var/lib/skein -name "encryption*"')" ""
+    expect "encryption: devices after a reset" "$(devices 3)" ""
+    expect "encryption: routes and files after a reset" "$(on 3 'ip route show root 247.114.0.0/15 && find /var/lib -ignore_readdir_race -path "/var/lib/skein/*" -name "encryption*"')" ""
 
     quietly 1 skein cluster backup state
     on 1 cat state >"$work/state"

@@ -32,7 +32,7 @@ host_late_disk() {
     before=$(on 1 "$cluster")
 
     quietly 1 'systemctl stop skein var-lib-skein.mount && mv /disk /unplugged'
-    expect "host: the service without its disk" "$(on 1 'systemctl start skein 2>/dev/null; systemctl is-active skein')" inactive
+    expect "host: the service without its disk" "$(on 1 'systemctl start skein 2>/dev/null; systemctl show -P ActiveState skein')" inactive
 
     quietly 1 'sed -i "\|^/disk |d" /etc/fstab && systemctl daemon-reload && systemctl start skein'
     says "host: an agent whose disk systemd does not know" "not a member" 1 "$cluster"
@@ -134,5 +134,5 @@ host_v1_hierarchy() {
     quietly 1 'skein run -d --name frozen busybox:1 sleep 1000000 && skein pause frozen'
     expect "host: a paused container beside a v1 hierarchy" \
         "$(on 1 "grep frozen /sys/fs/cgroup/skein/pod$(field frozen .metadata.uid)/*/cgroup.events")" "frozen 1"
-    expect "host: the cgroup version in doctor" "$(on 1 skein doctor | grep cgroups | grep -o 'version [12]')" "version 2"
+    expect "host: the cgroup version in doctor" "$(on 1 "$DOCTOR" | grep cgroups | grep -o 'version [12]')" "version 2"
 }

@@ -17,7 +17,7 @@ check_kubelet() {
     kubelet_life_cycle crun
 
     quietly 1 'systemctl stop skein && skein node reset --yes'
-    expect "kubelet: left in /var/log after a reset" "$(on 1 'ls -d /var/log/pods /var/log/containers 2>/dev/null')" ""
+    expect "kubelet: left in /var/log after a reset" "$(on 1 find /var/log -maxdepth 1 -name pods -o -name containers)" ""
 }
 
 # The machine cannot reach a mirror, and lacks one of crun's libraries.

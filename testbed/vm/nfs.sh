@@ -39,7 +39,7 @@ CLAIM='persistentVolumeClaim: {claimName: share}'
 LATE_WRITE='until test -e /go; do sleep 1; done; echo during >/v/outage; exec sleep 1000000'
 # waits_with WHAT POD WORDS
 waits_with() { says "nfs: $1" "$3" 1 "skein describe pod $2 | grep -om1 '$3'"; }
-nfs_mounts() { on "$1" 'grep -c " - nfs4\? " /proc/1/mountinfo' || true; }
+nfs_mounts() { count_lines ' - nfs4\? ' on "$1" cat /proc/1/mountinfo; }
 
 nfs_sharing() {
     on 1 skein apply -f - >/dev/null <<YAML
@@ -88,7 +88,7 @@ YAML
     nfs_pod wrong host1 "nfs: {server: $(address 3), path: /srv/none}"
     waits_with "a wrong path" wrong 'does not export this path'
     remove named served wrong
-    expect "nfs: doctor" "$(on 1 skein doctor | grep -c 'FAULT.*NFS' || true)" 0
+    expect "nfs: doctor" "$(count_lines NFS faults 1)" 0
 }
 
 nfs_docker() {
@@ -120,7 +120,7 @@ nfs_outage() {
     started plain 60
     ok "nfs: another pod starts while the server is down"
     waits_with "a new pod while the server is down" late 'cannot mount the NFS export'
-    expect "nfs: cp while the server is down" "$(on 1 'skein cp copy:/v/index.html - 2>&1' | grep -o 'did not answer')" "did not answer"
+    expect "nfs: cp while the server is down" "$(refusal on 1 skein cp copy:/v/index.html - | grep -o 'did not answer')" "did not answer"
 
     quietly 1 "timeout $((20 * PATIENCE)) systemctl restart skein"
     says "nfs: the restarted agent" here 1 'skein exec plain cat /www/index.html'
@@ -129,7 +129,7 @@ nfs_outage() {
     says "nfs: pods after deleting four while the server is down" "first late left" 1 'skein get pods -o name | cut -d/ -f2 | xargs'
     expect "nfs: mounts on host2" "$(nfs_mounts 2)" 1
     quietly 2 "systemctl stop skein && timeout $((60 * PATIENCE)) skein node reset --yes"
-    expect "nfs: mounts and directories after a reset while the server is down" "$(nfs_mounts 2) $(on 2 'ls /run | grep -c ^skein' || true)" "0 0"
+    expect "nfs: mounts and directories after a reset while the server is down" "$(nfs_mounts 2) $(count_lines ^skein on 2 ls /run)" "0 0"
 
     power_on 3
     started late 90

@@ -37,14 +37,6 @@ install_with_mirror() {
     quietly "$1" 'apt-get install -y ./skein_*.deb && mkdir -p /etc/skein/certs.d/docker.io'
     on "$1" 'cat >/etc/skein/certs.d/docker.io/hosts.toml' <<<'server = "http://mirror.lan:5000"'
 }
-faults() { on "$1" skein doctor | grep FAULT || true; }
-# says WHAT RIGHT MACHINE COMMAND: the command's output, which may take some attempts.
-says() {
-    local said
-    attempt() { said=$(on "$3" "$4" 2>&1 </dev/null) && [ "$said" = "$2" ]; }
-    within 60 "$1" attempt "$@" || true
-    expect "$1" "$said" "$2"
-}
 
 check_debian13() {
     local n join policy unit
@@ -60,7 +52,7 @@ check_debian13() {
     readme_example
     expect "debian13: the README's example" "$(grep -o 'hello from hello' "$work/said")" "hello from hello"
     expect "debian13: restarts of the agents" "$(for n in 1 2; do on $n systemctl show -P NRestarts skein; done | xargs)" "0 0"
-    expect "debian13: interfaces that NetworkManager manages" "$(on 1 'nmcli -t -f DEVICE,STATE device | grep ^sk | grep -vc unmanaged' || true)" 0
+    expect "debian13: interfaces that NetworkManager manages" "$(on 1 nmcli -t -f DEVICE,STATE device | sed '/^sk/!d; /unmanaged/d')" ""
     expect "debian13: faults" "$(faults 1)" ""
     for policy in Default ClusterFirst; do
         IMAGE=$BASE pod "${policy,,}" host2 'exec sleep 1000000' "dnsPolicy: $policy"
@@ -114,7 +106,7 @@ YAML
     before=$(servers)
     on 1 'cat >arm64' <target/dist/arm64/skein
     on 1 'cp /usr/bin/skein amd64; echo newer | tee -a amd64 >>arm64'
-    expect "arm64: an upgrade without its binary" "$(on 1 'skein upgrade amd64 2>&1' | grep -o 'nothing was upgraded: host2 needs a binary for arm64')" \
+    expect "arm64: an upgrade without its binary" "$(refusal on 1 skein upgrade amd64 | grep -o 'nothing was upgraded: host2 needs a binary for arm64')" \
         "nothing was upgraded: host2 needs a binary for arm64"
     quietly 1 "skein upgrade --timeout $((60 * PATIENCE)) arm64 amd64"
     expect "arm64: agents and containers after an upgrade with both" "$(agents), $(servers)" "newer newer, $before"

@@ -16,10 +16,10 @@ check_upgrade-features() {
     upgrade_under_load 7
     is_intact "the upgrade" feature_inventory "$before"
     expect "$check: the custom resource's rule" \
-        "$(old_kubectl patch widget one --type merge -p '{"spec": {"size": 11}}' 2>&1 | grep -o 'too large')" "too large"
+        "$(refusal old_kubectl patch widget one --type merge -p '{"spec": {"size": 11}}' | grep -o 'too large')" "too large"
 
     # A conversion replaces the claim and its volume, so only their contents stay the same.
-    data_before=$(on 1 'skein exec db-0 -- cat /data/file | cksum' </dev/null)
+    data_before=$(on 1 'set -o pipefail; skein exec db-0 -- cat /data/file | cksum' </dev/null)
     quietly 1 skein volume convert data-db-0 --class replicated --size 64M
     says "$check: the data after the conversion" "$data_before" 1 'skein exec db-0 -- cat /data/file | cksum'
     has_two_copies "the conversion"
@@ -104,7 +104,7 @@ rotate_all_keys() {
     expect "$check: the old kubeconfig during the overlap" "$(old_kubectl get service web -o name)" service/web
 
     quietly 1 "skein cluster rotate --finish --timeout ${PATIENCE}m"
-    expect "$check: the old kubeconfig after the rotation" "$(old_kubectl get service web 2>&1 | grep -om1 'unknown authority')" "unknown authority"
+    expect "$check: the old kubeconfig after the rotation" "$(refusal old_kubectl get service web | grep -om1 'unknown authority')" "unknown authority"
     expect "$check: containers after the rotation" "$(processes)" "$running"
 
     on 1 skein kubeconfig >"$work/kubeconfig"

@@ -115,8 +115,8 @@ def admit_only_the_peer(machines: Machines, writer: Writer) -> None:
     stranger = third_node(machines, volume)
 
     def check_port(node: str, peer: str) -> None:
-        # The pause keeps nc's input open until the answer has come.
-        probe = f"sleep 2 | busybox nc -w 3 {replication_address(machines, volume, node)} {volume.minor} 2>&1 || true"
+        # The pause keeps nc's input open until the answer has come. A missing nc (127) must not pass for a closed port.
+        probe = f"sleep 2 | busybox nc -w 3 {replication_address(machines, volume, node)} {volume.minor} 2>&1 || [ $? != 127 ]"
         with listening(machines, node, volume.minor):
             until(
                 f"{peer} to reach the port of {node}", lambda: require(machines.shell(peer, probe) == "reached", "it does not"), seconds=30

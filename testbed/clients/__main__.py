@@ -54,5 +54,13 @@ if __name__ == "__main__":
     import kubectl
     import kubernetes_client
 
+    unknown = [name for name in sys.argv[1:] if name not in COMMANDS]
+    if unknown:
+        sys.exit(f"clients: unknown command '{unknown[0]}' ({' '.join(COMMANDS)})")
+
+    kubectls = kubectl.found()
+    if not kubectls:
+        sys.exit("clients: no working kubectl is on PATH: run 'scripts/setup.sh clients'")
+
     others = [kubernetes_client.Client(), kr8s_client.Client(), kube_client.Client()]
-    sys.exit(main(kubectl.found() + others, sys.argv[1:]))
+    sys.exit(main(kubectls + others, sys.argv[1:]))

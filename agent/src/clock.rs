@@ -1,6 +1,18 @@
 //! The crate's only source of time, randomness and spawned tasks.
 //!
 //! Synchronous cores must not call this module: their drivers pass the time in.
+//!
+//! A node whose clock is suspect uses the voters' median for whatever it stores, signs or expires. Refusing
+//! such work instead would stop CronJobs in a cluster without a time source.
+//!
+//! - The voters' clocks are kept as offsets from the monotonic clock, so a jump is noticed at the next
+//!   reading. Logs and containers' start times keep the machine's time.
+//! - A clock before the build date has no say. Of two middle values the earlier is used: waiting too long can
+//!   be undone, and deleting cannot.
+//! - Only a trusted clock rewrites stored times, and only those of past events. Expiries, leases and
+//!   tolerations are never rewritten.
+//! - A suspect node stays a voter and keeps its pods: Raft uses no wall time, and setting the clock may need
+//!   a DNS pod. It fails `/readyz`, because its TLS clients and containers see the wrong time.
 
 pub mod comparison;
 

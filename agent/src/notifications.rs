@@ -2,6 +2,16 @@
 //!
 //! [`sources`] finds the problems, and [`planner`] decides what is queued and sent. This module drives them. All that a
 //! receiver has been or is still to be told is in the store ([`queue`]), so the next leader continues from there.
+//!
+//! - Problems are compared with those announced. Events would expire, and say nothing when a problem ends. A
+//!   message gets its ID when its group closes, so a receiver can discard repetitions.
+//! - Each receiver has its own announced set and queue, so a new one learns of current problems without a
+//!   special case.
+//! - A full queue takes no more changes. Dropping the oldest could lose the only notice of a problem, whereas
+//!   an unannounced change is found again.
+//! - Receivers are store keys, because a role that may read everything must not read their URLs. So they
+//!   cannot be applied from a manifest.
+//! - A failed heartbeat is only logged, or an idle cluster would write.
 
 pub(crate) mod alert;
 pub(crate) mod delivery;

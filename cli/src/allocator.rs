@@ -1,6 +1,10 @@
 //! Chooses the allocator of each process: mimalloc for the agent, and the C library's for all others.
 //!
-//! mimalloc makes the agent faster, but would add memory to the shim of every pod (docs/decisions/0381).
+//! mimalloc makes the agent faster, but would add memory to the shim of every pod.
+//!
+//! The simulated leader schedules 1.5 times as many pods per second with it. Its arenas would get transparent
+//! huge pages that an idle agent does not use, so the agent disables those. Children inherit that, so `skein
+//! shim` and `skein oci` enable them again.
 
 mod sys;
 

@@ -1,9 +1,19 @@
 //! Decides which iptables rules skein needs beside Docker: those that let the cluster's traffic pass the DROP policy
-//! that Docker gives the FORWARD chain, and those that keep Docker's networks closed without that policy
-//! (docs/decisions/0313-net-docker.md).
+//! that Docker gives the FORWARD chain, and those that keep Docker's networks closed without that policy.
 //!
 //! The rules are in a chain of our own. The jump to it is the last rule of FORWARD, so it overrides only the
 //! policy, and no rule of Docker or the administrator.
+//!
+//! - No accept in skein's own table can override that policy, which nobody chose. `DOCKER-USER` comes first,
+//!   so an accept there would open Docker's networks.
+//! - `iptables-restore` writes the rules, because one that iptables cannot decode makes the table unusable
+//!   for Docker.
+//! - With ufw, firewalld or a DROP policy on INPUT, the administrator wants to deny by default, and skein
+//!   only reports the obstacle.
+//! - All DNAT connections are accepted: a NodePort can lead to a `hostNetwork` pod without touching skein's
+//!   interfaces, and skein sets no packet marks.
+//! - If skein turned forwarding on first, which a sysctl records, Docker sets no policy. Setting it would
+//!   break other programs, and ordering the units would miss a Docker that is installed later.
 
 use std::collections::BTreeSet;
 

@@ -6,6 +6,11 @@
 //! traffic, because not every kernel has dummy interfaces.
 //!
 //! Calls block, must not be made from an async task, and use the caller's network namespace.
+//!
+//! A BGP session in the agent would end with every restart. One address with a lifetime is not enough either:
+//! a long one leaves two equal routes after a move, and a short one takes a Service down while its agent
+//! restarts. The fabric's planner ignores both interfaces, and an address is added only after the rules that
+//! keep it from reaching the host's programs.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,5 +1,13 @@
 //! The checksum that chains log batches and compares replicas. It detects accidental corruption, not
-//! tampering (docs/decisions/0128).
+//! tampering.
+//!
+//! Whoever can write to a voter's disk can recompute any hash, and each entry is hashed twice: XXH3 takes
+//! 0.15 µs for 382 bytes, and SHA-256 6.2 µs on a CPU without SHA extensions. What an attacker could forge
+//! uses SHA-256. `twox-hash` uses AVX2 only with its feature `std`.
+//!
+//! The hash that replicas compare covers all keys, values and revisions, so it also detects an entry that was
+//! applied differently. A bit flip in memory is noticed only when that key is written or the replica
+//! restarts.
 
 use twox_hash::XxHash3_128;
 

@@ -172,7 +172,7 @@ impl<D: Disk> Log<D> {
     ///
     /// Data read at startup may never have reached the disk. A process killed between write and sync leaves
     /// its last batch in the page cache, and after a failed sync it stays there as if it were durable
-    /// (docs/decisions/0122). Only the last segment can contain such data. `contents` holds the bytes that
+    /// (see `recover`). Only the last segment can contain such data. `contents` holds the bytes that
     /// recovery validated; reading again might return the disk's version instead of the cache's.
     fn rewrite_last_segment(&mut self, contents: &[u8]) -> Result<(), LogError> {
         let Some(last) = self.segments.last() else { return Ok(()) };

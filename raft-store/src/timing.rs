@@ -2,6 +2,10 @@
 //! that the driver passes in.
 //!
 //! `Replica::set_timeout_factor` multiplies the timeouts of elections, reads and silent feeders.
+//!
+//! More frequent heartbeats would allow faster elections, but each costs three packets per follower, which is
+//! most of an idle leader's CPU use. QUIC retransmits quickly, so the election timeout only has to cover a
+//! leader that is starved of CPU.
 
 mod deprecated;
 

@@ -2,6 +2,16 @@
 //!
 //! The store holds the [`configuration`] and each provider's public keys, so every node can [`verify`] a token by itself,
 //! also while the provider is down. [`refresh`] keeps the keys current.
+//!
+//! - The configuration is not an API object: whoever chooses the provider can act as its users, so changing
+//!   it requires every permission.
+//! - A node that sees an unknown key fetches under a lease in the store. Anyone can send such a token, and a
+//!   limit per node would grow with the cluster.
+//! - Stored keys never expire, or a long outage of the provider would lock everyone out. A thief of a signing
+//!   key who can also block the nodes' requests keeps access until the provider is removed.
+//! - A prefix with a colon is required, so no check of the claims for `system:` names is needed.
+//! - ring verifies signatures for `jsonwebtoken`, which avoids a second crypto library. Times are checked
+//!   here, because that crate reads the machine's clock.
 
 pub(crate) mod configuration;
 mod crypto;

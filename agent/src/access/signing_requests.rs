@@ -1,4 +1,17 @@
-//! Decides which CertificateSigningRequests skein signs, and when a request is removed (docs/decisions/0335).
+//! Decides which CertificateSigningRequests skein signs, and when a request is removed.
+//!
+//! A certificate authenticates only together with its credential record, and one transaction stores both, so
+//! it is always listed and revocable.
+//!
+//! - Only the name and the key reach the certificate. With `system:masters` in its subject it would count as
+//!   a legacy credential, and other programs that trust the CA cannot see revocations.
+//! - Reserved identities fail after approval, so that one rule covers them all.
+//! - A request needs no User. If one of that name exists or is added later, the record takes its UID, so
+//!   removing the user revokes it.
+//! - Certificates are backdated by only five minutes, because clients renew after a share of the whole
+//!   validity.
+//! - An earlier CustomResourceDefinition of this kind keeps serving it. Taking over its objects would trust
+//!   approvals that nobody checked.
 
 use api::signing_requests::{APPROVED, CLIENT_SIGNER, DENIED, FAILED, FINAL_CONDITIONS};
 use api::typed::{CertificateSigningRequest, CertificateSigningRequestSpec};

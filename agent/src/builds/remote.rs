@@ -1,4 +1,17 @@
 //! How a build for a user of the API differs from one for root on this node (docs/run/laptop.md).
+//!
+//! A builder in a pod would get quotas and policies, but needs privileges or user namespaces, and would be a
+//! second builder.
+//!
+//! - The permission is in a namespace, which gives the steps a network and decides which private images are
+//!   open.
+//! - Remote builds have their own routes, which refuse any path of the node.
+//! - Images are checked when they are fetched, because a check of the Dockerfile would miss `ONBUILD`
+//!   triggers.
+//! - Tenants share no cache: a step's key covers neither its secrets nor its network.
+//! - What a step cannot obey is refused: egress policies select pods, and `ADD URL` runs in the agent.
+//! - One request carries the context and the progress, so closing it cancels the build. Every build sends its
+//!   whole context.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,6 +2,10 @@
 //!
 //! Each start of an agent is an incarnation, with a random number that it announces periodically. If a
 //! superseded incarnation is heard again, both are running. There is no way to tell which is the original.
+//!
+//! Addresses would not tell, because a node can move, have several or be behind NAT, and a clone has the same
+//! boot counter. A cloned voter can vote twice in the roughly five seconds before detection. A cloned sole
+//! voter becomes two clusters, which nothing can detect.
 
 use std::collections::BTreeMap;
 

@@ -3,7 +3,10 @@
 //!
 //! tokio's timers are designed for many deadlines that never fire. They add a wake-up for a deadline more
 //! than 64 ms away, and another for a new earliest deadline, which would be a third of an idle agent's
-//! wake-ups (docs/decisions/0219). A timer that fires only wakes its waiter.
+//! wake-ups. A timer that fires only wakes its waiter.
+//!
+//! A later deadline rearms the timer only when the thread is about to sleep, so postponing one is free. For
+//! the same reason, `udp.rs` polls only for readability: the kernel signals writability after every packet.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,7 @@
 //! Keeps the last ten minutes of this node's and its pods' CPU and memory usage in memory, for the console's charts.
+//!
+//! A chart that is sampled only while it is open could not show what has just happened. Pods' disk usage is
+//! left out, because it means walking their files.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

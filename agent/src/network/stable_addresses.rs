@@ -2,6 +2,16 @@
 //!
 //! The leader records them in the store (`allocation`). Every node resolves the service's names to them, and translates
 //! them to the service's pods (`backends`).
+//!
+//! A ClusterIP would not do: it serves only listed ports, and a pod in several networks would reach it with
+//! the wrong source.
+//!
+//! - The addresses are those that no node allocates, so the leader need not ask the nodes. A fixed address or
+//!   a new node wins over one.
+//! - The request is an annotation of the workload, not of its template, so it replaces no pods.
+//! - A network's chain is a list of rules. Its cost grows with the pods, but replacing it loses no packet.
+//! - Forwarded clients get a source in the network, because accepting foreign sources from the overlay would
+//!   weaken the isolation of networks.
 
 pub mod allocation;
 pub mod backends;

@@ -1,4 +1,13 @@
 //! The API rules of CustomResourceDefinitions. A definition is established by the write that creates it, unless its names are taken.
+//!
+//! There is no registry to keep in step: routing reads a definition from the store and caches it by revision.
+//! A write, or a path with an unknown kind, first waits for the leader's commit index. A later write of the
+//! conditions, as in Kubernetes, would put another copy of the schema into the log. Two definitions that are
+//! created at once can both get a name; the later one then reports the conflict.
+//!
+//! A JSON tree is about ten times the size of its text, so the leader caches only the metadata of custom
+//! objects and the names of definitions. Schemas are compiled on first use, and OpenAPI documents for each
+//! request.
 
 use api::definitions::{self, CERT_MANAGER, status, summary};
 use api::typed::CustomResourceDefinition;

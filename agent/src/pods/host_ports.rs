@@ -1,5 +1,13 @@
 //! Validates a pod's host ports, which `netfabric` then opens. An unsupported host port is reported as an
 //! error, never ignored.
+//!
+//! A host port has no rules of its own. It is a NodePort on one node, or with a `hostIP` a Service address,
+//! so updates, hairpin traffic and conntrack cleanup work as for Services. Mappings are saved with the
+//! sandbox, so a restarting agent needs only local data.
+//!
+//! A NodePort takes precedence, because it must work on every node. Of two pods, the one in the kernel's
+//! table keeps the port, and after the table was recreated the lowest UID. The agent's own ports are
+//! rejected, because NAT precedes local delivery.
 
 use std::net::Ipv4Addr;
 

@@ -2,6 +2,13 @@
 //!
 //! The spec has the *desired* resources. They become *allocated* once the node has room for them, and *applied* once
 //! a running container has them. Containers always start with the allocated resources.
+//!
+//! The record is a file beside the sandbox in `/run`, because a container can start, and its agent die,
+//! before the status is written. After a reboot nothing runs, so the status is enough.
+//!
+//! Unlike in Kubernetes, quotas count an infeasible resize: releasing the charge on a node's word would let
+//! the pod grow later without a check. A memory limit is compared with the working set before it is lowered,
+//! because cgroup v2 would kill the container to meet it.
 
 use std::collections::BTreeMap;
 

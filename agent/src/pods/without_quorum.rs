@@ -1,6 +1,12 @@
-//! Decides which pods a starting node runs before a quorum has confirmed its state (docs/decisions/0233).
+//! Decides which pods a starting node runs before a quorum has confirmed its state.
 //!
 //! That state may be arbitrarily old, and the rest of the cluster may be healthy. No rule depends on the wall clock.
+//!
+//! Starting nothing would leave a DNS server or VPN down that the other nodes may need. Pinned pods of
+//! controllers wait, because a new node or label can unpin them. Every claim counts as possibly moved,
+//! because a restore to another node does not need its source. A waiting pod has no task, so nothing is
+//! removed on the strength of an old state. Unknown nodes with a certificate of the cluster are not trusted,
+//! because removed nodes have one too; so a removed node that still runs can keep pods from starting.
 
 use api::annotations::START_WITHOUT_QUORUM;
 use api::containers::sandbox::{self, Sandbox};

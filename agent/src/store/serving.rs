@@ -1,7 +1,13 @@
 //! Decides when local reads are served after the agent starts.
 //!
 //! They are served once the local state is as new as what this node served before, or marked as possibly
-//! stale if that cannot be confirmed (docs/decisions/0223). Linearizable reads are not affected.
+//! stale if that cannot be confirmed. Linearizable reads are not affected.
+//!
+//! The log can end with entries that never commit, and an operator needs to read the state just then. This is
+//! an exception to the rule that local reads never go back in time (docs/decisions/0102): a commit is visible
+//! up to one tick before its index is persisted. Persisting it first would add a second fsync to each write,
+//! and an unsynced file would not survive a power loss. Responses of the store stream have no field for the
+//! warning.
 
 use crate::timing;
 

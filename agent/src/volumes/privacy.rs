@@ -1,7 +1,11 @@
-//! Keeps the node's other accounts out of skein's data (docs/decisions/0261-volume-directories.md).
+//! Keeps the node's other accounts out of skein's data.
 //!
 //! A volume is writable by every user of its pods, so its parent has to be private. New volumes get such a parent.
 //! This module repairs older ones, and never changes the mode of a directory that an administrator has provided.
+//!
+//! An existing volume is exchanged with a symlink in one `renameat2`: mounts follow it, the PersistentVolume
+//! stays unchanged, and no crash leaves its path invalid. That waits for cluster version 6, because an older
+//! agent would delete only the link.
 
 pub(crate) mod jobs;
 

@@ -2,6 +2,16 @@
 //!
 //! It holds the observed state plus planned writes that are not applied yet. Only [`super::draft`]
 //! distinguishes the two.
+//!
+//! A pod takes about 25 kB as a JSON tree, and 2 kB as the text that the store holds anyway. So the cache
+//! keeps a reference to that text, and the fields that most reconciliations read. Any controller can still
+//! read a whole pod, whose tree is freed after 20 to 40 idle seconds: a forgotten field thus makes a decision
+//! slower, not wrong. A new leader decodes each pod once, because a second parser would have to agree with
+//! the first.
+//!
+//! A Node's change reaches its pods' owners and Services only if it is unhealthy, or its labels, spec,
+//! addresses, readiness or allocatable resources have changed. A write with an unknown outcome is handled
+//! like a rejected one, after a linearizable read. `tests/costs.rs` bounds the work for each pod.
 
 mod cached;
 mod document;

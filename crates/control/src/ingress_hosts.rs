@@ -3,6 +3,12 @@
 //! An Ingress is checked at the moment at which it becomes served. If its own write causes that, the API server asks
 //! [`Hosts::conflicts`] and may refuse the write. If a change of IngressClasses does, the same transaction marks the
 //! Ingresses that [`withhold`] returns. Removing that mark is a write of the first kind.
+//!
+//! Permissions are known only when an Ingress is written, but classes decide later whether it is served.
+//! Checking every Ingress at its write would restrict other controllers, and miss stored ones. Refusing the
+//! class would let a tenant block an administrator. Letting the oldest win would end approved sharing. A mark
+//! of approval could be forged, and existing Ingresses would lack it. A mark of refusal needs no migration,
+//! and removing it is an ordinary, checked write.
 
 mod gateways;
 mod host;

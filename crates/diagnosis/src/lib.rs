@@ -6,6 +6,17 @@
 //!
 //! Each kind has a module that returns a `Finding`. The caller of such a module puts its own link in front of the
 //! finding's causes, so a chain is built from the fault upward.
+//!
+//! It runs in the agent, so that all commands and the console name the same cause. `wait` and `upgrade` still
+//! read a pod's status themselves, to work with older agents.
+//!
+//! - A full answer is not computed and then redacted, because a verdict alone can reveal a hidden object.
+//!   Only the labels of namespaces are read regardless; a connection from the pod reveals as much.
+//! - Nothing is stored: a condition would cost writes in every rollout, and could not depend on the reader.
+//! - Listening ports are read, not probed. Test connections would fill logs, and MySQL blocks a host that
+//!   keeps making them.
+//! - Some reasons are chosen by a message's wording, because a pod's status has only text. The message is
+//!   always shown, and the cluster test `cli::why` compares the two.
 
 mod claims;
 mod connections;

@@ -1,6 +1,10 @@
 //! Parses a Dockerfile into instructions: directives, comments, line continuations, flags and heredocs.
-//! Variables are expanded later, during the build. docs/decisions/0013 explains why no existing crate is
-//! used.
+//! Variables are expanded later, during the build.
+//!
+//! The crate parse-dockerfile 0.1.9 accepts only one heredoc in `RUN`, as its first word, and leaves
+//! expansion, `ENV` pairs and `--mount` to its caller. A preprocessor for heredocs would need all that this
+//! module does. The price is that we track Docker's reference ourselves; a test compares builds with
+//! Buildah's.
 
 #[cfg(test)]
 mod tests;

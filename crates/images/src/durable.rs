@@ -1,4 +1,7 @@
 //! Writes that survive a power cut. All calls block until the disk has the data.
+//!
+//! A few changed files are synced one by one, which does not wait for other programs' writes. Many take one
+//! `syncfs`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

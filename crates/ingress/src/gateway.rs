@@ -2,6 +2,16 @@
 //!
 //! [`plan_gateways`] decides which listeners are served, and [`plan_route`] what one route does. Every node
 //! routes by these plans, and the leader writes the [`status`] that they imply.
+//!
+//! - Nodes never plan from a status, which users may write.
+//! - The user installs the definitions, which change with each release of the API. A rule with an unknown
+//!   field fails closed.
+//! - The class is created only together with its definition, because older objects have passed no check of
+//!   their hosts.
+//! - Listeners shield hosts only within their Gateway, or a new listener would turn off another Gateway's
+//!   routes.
+//! - An ExternalName backend is refused, because a route becomes attached through too many objects to check
+//!   it at its write.
 
 mod filters;
 mod listeners;

@@ -1,7 +1,11 @@
 //! The proxy's threads. Each has its own runtime, and a connection stays on one of them.
 //!
 //! A request passes between the tasks of a client's and a backend's connection. A work-stealing runtime often has these
-//! on different threads, and then pays for wake-ups and cache misses (docs/decisions/0382).
+//! on different threads, and then pays for wake-ups and cache misses.
+//!
+//! One task accepts a port's connections and hands them to the threads in turn, because with `SO_REUSEPORT`
+//! another program of root could silently share the port. The trade-off: one HTTP/2 client uses at most one
+//! core, and a busy thread gets no help from an idle one.
 
 #![expect(
     clippy::disallowed_methods,

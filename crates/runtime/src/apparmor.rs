@@ -3,6 +3,16 @@
 //! The kernel attaches a profile to an unconfined process by the path of its program, also inside a container. The
 //! default profile exists only to prevent that, so a container runs without it if it cannot be loaded. A profile
 //! that the user has named is never dropped. All calls block.
+//!
+//! Unlike Docker's, the default profile denies nothing, so a container behaves the same on nodes with and
+//! without AppArmor. Capabilities, seccomp and masked paths confine it on both. There is thus no second
+//! barrier for `CAP_SYS_ADMIN`. The flag `unconfined` would not do, because the kernel still attaches other
+//! profiles. Privileged containers stay unconfined: with `no_new_privs`, only then can a nested runtime
+//! switch profiles.
+//!
+//! The profile is checked before each start and `exec`, because `aa-remove-unknown` unloads profiles that
+//! have no file in `/etc/apparmor.d`. None is installed there: the rules belong to the binary, which `skein
+//! upgrade` replaces alone.
 
 use std::fs;
 use std::io::{self, Write};

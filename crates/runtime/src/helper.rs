@@ -5,6 +5,11 @@
 //!
 //! Both exchange lines of JSON over a socket, which is the child's standard input. A second socket, its standard
 //! output, carries bulk data. They are the same binary, so the messages have no version.
+//!
+//! An operation has no deadline, because changing a million files takes long: it fails when its thread has
+//! not run for 20 seconds. A killed helper can still complete one call, so no other starts on the same path
+//! until it has exited. The target of a move also locks its directory, against a helper of the previous
+//! agent. The cost is a process per operation, and one more copy of a move's data.
 
 pub mod child;
 

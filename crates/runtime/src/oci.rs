@@ -4,6 +4,20 @@
 //! This is the only caller of libcontainer, which runs Rust code in a cloned child and permanently changes
 //! the calling process. That is sound only in a single-threaded process that exits afterwards, so this module
 //! must run before any thread or tokio runtime exists.
+//!
+//! Workarounds for libcontainer 0.7, tested in `crates/runtime/tests/kernel`:
+//!
+//! - Its `exec` applies no seccomp filter, so our executor installs the container's just before `execve`. It
+//!   keeps `CAP_SYS_ADMIN` until then, so that setuid programs work.
+//! - With `noNewPrivileges: false`, it installs the filter after dropping capabilities, and fails with
+//!   EACCES. The field is omitted.
+//! - A program that fails with ENOEXEC would exit with 255 and no message. The executor reports it, and exits
+//!   with 126.
+//! - It requests all capabilities, and fails if the agent lacks one. Only those that the agent holds are
+//!   requested.
+//!
+//! Accepted risk: masked and read-only paths are applied by path (GHSA-3q8j-pf29-vwv8). skein owns the root
+//! file system, and no other process is in the container at that point.
 
 mod args;
 mod executor;

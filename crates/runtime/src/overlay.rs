@@ -1,5 +1,8 @@
 //! Mounts the overlay file systems of containers, and tests whether a directory can hold them. The type of a file
 //! system does not tell: it also depends on its version and options, and on the agent's privileges.
+//!
+//! Roots are mounted `volatile`, or every unmount would sync the disk for a layer that is then discarded. The
+//! exception is a `skein run` container without `--rm`: its files outlive a power loss, so `fsync` must work.
 
 use std::path::Path;
 use std::{fs, io};

@@ -1,4 +1,12 @@
 //! Lists conntrack entries by their NAT status, and deletes single entries, through ctnetlink.
+//!
+//! A retransmitted SYN goes to the same endpoint as the first, even if that is gone. So a removed endpoint's
+//! unanswered TCP entries and all its UDP entries are deleted, also at startup for those removed meanwhile.
+//! Established connections are deleted only if its node is dead. A port's first endpoint also deletes its UDP
+//! entries, which would never be translated. A SYN is not retransmitted while it waits up to 3 s for ARP, but
+//! gossip keeps the nodes' ARP entries fresh.
+//!
+//! Filtering in the kernel takes 9 ms, where dumping 30,000 connections takes 240 ms.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};

@@ -2,6 +2,18 @@
 //!
 //! nft prints nothing on success, so each script is followed by a deliberately invalid line. Any output
 //! before the error for that line is the script's result.
+//!
+//! Pitfalls of nft 1.0.6:
+//!
+//! - It keeps a history of all lines, in memory and in `$HOME`. So `HOME` does not exist, and the process is
+//!   restarted after 8 MB.
+//! - Errors go to stderr, which is unbuffered; stdout is buffered.
+//! - Long lines are slow: 40,000 elements take 1.8 s through `-i` and 0.5 s through `nft -f -`, which large
+//!   scripts use.
+//! - It accepts `numgen` neither in a mark expression nor in a concatenation, so a `vmap` jumps to a chain
+//!   for each endpoint slot.
+//! - The JSON listing omits a table's comment, so the layout's version is the name of an empty chain.
+//! - Priority names such as `dstnat` are rejected in the output hook.
 
 mod isolation;
 

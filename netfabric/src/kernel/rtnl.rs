@@ -1,5 +1,17 @@
 //! Blocking wrappers around the `rtnetlink` crate, one per request or dump, using interface indexes. That
 //! crate is asynchronous, so each connection has a small runtime of its own.
+//!
+//! The agent's runtime would not do: a socket belongs to the network namespace of the thread that opened it.
+//! Pitfalls:
+//!
+//! - The crate's request for one interface asks for no acknowledgement, and hangs if the response cannot be
+//!   decoded. Ours asks for one, with a timeout, because ENOBUFS can drop it.
+//! - `netlink-packet-netfilter` drops the nested flag of attributes that it does not know, such as
+//!   `CTA_FILTER`, so that request uses raw attributes.
+//! - The destination of a VXLAN forwarding entry is decoded as bytes, because its family is `AF_BRIDGE`.
+//! - Creating a veth pair with the peer already up fails with ENOTCONN.
+//! - Setting a MAC address, even to the same value, flushes permanent neighbors too.
+//! - The notification for a deleted permanent neighbor lacks the permanent flag.
 
 pub(crate) mod addresses;
 pub(crate) mod links;

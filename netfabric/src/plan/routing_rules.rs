@@ -1,5 +1,11 @@
 //! Plans the routing rules that send the cluster's ranges to the main table before another program's rule, such as
-//! a VPN's, can divert them (docs/decisions/0312-net-routing-rules.md).
+//! a VPN's, can divert them.
+//!
+//! The rules exist only while another program has one, with the priority just before it. No fixed priority is
+//! always first: the kernel puts a rule without one, as wg-quick's, before all others. Permanent rules would
+//! thus reorder other programs, and the first custom rule slows every route lookup. They stay behind the
+//! local table, because the ranges contain addresses of the node. The cost is a gap between a VPN's start and
+//! the agent's next pass.
 
 use std::collections::BTreeSet;
 

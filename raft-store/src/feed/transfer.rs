@@ -2,6 +2,14 @@
 //!
 //! Chunks are encoded on demand from the state as it was at the start, so the transfer needs no second copy
 //! and never blocks the replica for long.
+//!
+//! Voters and learners get large snapshots this way too, because one Raft message would put two more copies
+//! in memory. Above 4 MiB, the storage reports "temporarily unavailable" to Raft, and the leader sends
+//! `SnapshotNeeded`. The node subscribes to a feed, and answers with an ordinary append response once it has
+//! reached the leader's log.
+//!
+//! A transfer restarts if its feeder is lost, or if more than 128 MB of entries are written meanwhile. With a
+//! round trip of 30 ms, 1.2 GB take about 36 s, so a sustained 3.7 MB/s of writes is too much.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,13 @@
 //! Durable writes of whole sectors: with `O_DIRECT` where the file and device support it, otherwise through
-//! the page cache. A failed sync is never retried (docs/decisions/0124).
+//! the page cache. A failed sync is never retried.
+//!
+//! Batches are padded to 512 bytes and never share a sector, so a power loss that garbles the sector being
+//! written cannot damage acknowledged data. That also allows `O_DIRECT`, which is about 10% faster. With 4
+//! KiB sectors or buffered writes, and when a finished segment is truncated, the previous batch can still be
+//! damaged. Aligning to 4 KiB would make the log ten times larger for single writes.
+//!
+//! `O_DSYNC` is no faster than `fdatasync`, and FUSE does not sync after a direct write. `io_uring` hands the
+//! sync to a kernel thread, which costs the same thread switch as ours.
 
 use std::fs::{File, OpenOptions};
 use std::io;

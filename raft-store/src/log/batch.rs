@@ -33,7 +33,7 @@ pub(crate) struct Header {
 }
 
 /// The on-disk size of a batch with a body of this length. Batches never share a sector, so a torn write
-/// cannot damage earlier ones (docs/decisions/0124).
+/// cannot damage earlier ones.
 pub(crate) fn span(body_length: usize) -> usize {
     (HEADER_BYTES + body_length).next_multiple_of(SECTOR)
 }

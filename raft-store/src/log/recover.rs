@@ -3,6 +3,17 @@
 //! An incomplete last batch is a torn write and is discarded, whatever it contains. Any other damage is
 //! reported as corruption and never repaired. Recovery writes only to remove leftovers of interrupted
 //! operations; `Log::start` then makes what was read durable.
+//!
+//! Readable data need not be durable: a killed process leaves its last batch in the page cache, and after a
+//! failed fsync the kernel marks the pages clean (Rebello et al., "Can Applications Recover from fsync
+//! Failures?", USENIX ATC 2020). So before the replica sends anything, the last segment is copied, synced and
+//! renamed. A directory's fsync that fails and later appears to succeed is trusted. On a full disk the
+//! segment is repaired in place, which assumes that overwriting a sector with identical bytes cannot damage
+//! it.
+//!
+//! Starting with a large state is bound by page faults, not by the disk or by decoding. Loading uses four
+//! threads from 16 MB on, and one below, which keeps the simulator single-threaded. Replaying an object costs
+//! three times as much as loading it from the snapshot.
 
 use std::io;
 use std::panic::resume_unwind;

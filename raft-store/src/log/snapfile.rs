@@ -1,6 +1,14 @@
 //! The format of snapshot files and how they are created: written to a temporary file, synced, verified and
 //! renamed. The work is split into short steps, so a large state does not block the replica.
 //! `crate::snapshot` encodes the state itself.
+//!
+//! The state is a persistent tree, so an old version is cheap to retain. There is no snapshot thread, so
+//! nothing competes for the disk, and the simulator can crash in the middle of a snapshot. The old file is
+//! also deleted in steps, because ext4 needs almost a second per gigabyte. The log grows meanwhile, and is
+//! replayed in full after a power loss.
+//!
+//! A snapshot above 2 GiB cannot be read. The leader therefore rejects new keys at 1.5 GiB of objects, which
+//! leaves space for history, sessions and writes in flight. Applying an entry never checks this.
 
 use super::LogError;
 use super::identity::{FileKind, Identity, PREFIX_BYTES, to_array};

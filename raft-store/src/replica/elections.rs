@@ -3,6 +3,8 @@
 //! The time depends only on the seed, term and attempt, so runs are reproducible.
 //!
 //! A sync can take longer than the timeout, so an election is not restarted while its votes are being synced.
+//!
+//! If the first voter in the order is dead too, the election starts 0.2 s later than with random timeouts.
 
 use std::sync::Arc;
 

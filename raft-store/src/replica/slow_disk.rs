@@ -1,6 +1,12 @@
 //! Behaviour when the disk is full or slow. In both cases a leader transfers leadership. On a full disk,
 //! reserved space keeps the log working for a while, writes are rejected, and entries from the leader are
 //! dropped until they are resent. Nothing is lost, and nothing is acknowledged before it is durable.
+//!
+//! A full disk still takes the essential entries: a new leader's empty entry, its epoch, and membership
+//! changes. Otherwise two full disks of three would also stop reads, and the replacement of those voters.
+//! Each takes one sector of a preallocated segment, and client writes before it are accepted while the
+//! segment has twice their size free. Expiry and compaction pause. A full leader transfers leadership to a
+//! voter with free space, or else tries the others with a back-off, because each election uses space.
 
 use std::cmp::Reverse;
 

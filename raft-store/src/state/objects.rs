@@ -3,7 +3,10 @@
 //!
 //! The tree in `imbl` needs 30 bytes per key for ascending inserts, where this one needs 12, because its
 //! leaves are small and stay half full. It also uses whole entries as separators, which keeps old values
-//! alive (docs/decisions/0125).
+//! alive.
+//!
+//! Here separators hold only key bytes, and an ascending run, such as the keys of Events, starts a new leaf
+//! instead of halving a full one. The tree's shape is not part of the replicated state.
 
 use std::slice;
 use std::sync::Arc;

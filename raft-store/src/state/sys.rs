@@ -2,9 +2,14 @@
 //! buffers.
 //!
 //! `Arc<[u8]>` is not used because its pointer is twice as large, and transient buffers between the entries
-//! would fragment the heap (docs/decisions/0119). All slots of a page have the same size (Bonwick, "The Slab
+//! would fragment the heap. All slots of a page have the same size (Bonwick, "The Slab
 //! Allocator", 1994). Pages are small, so a few surviving keys pin little memory, and an empty page can be
 //! reused for any size.
+//!
+//! With `malloc`, that fragmentation wastes an eighth of a voter's memory. Pages come from dedicated
+//! mappings, which glibc would rarely return to the system. An entry's header keeps its size at its first
+//! update, or overwrites would move every key to another size class. The trade-off: values whose size keeps
+//! drifting can use twice as much memory as with `malloc`.
 #![allow(unsafe_code)]
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};

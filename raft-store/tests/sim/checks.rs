@@ -1,5 +1,32 @@
-//! Safety properties, checked by independent models that see only effects and views. The names C1 … A7 are
-//! defined in docs/decisions/0110.
+//! Safety properties, checked by independent models that see only effects and views.
+//!
+//! A failure message starts with the code of the violated property:
+//!
+//! - C1: There is at most one leader per term.
+//! - C2: Replicas with the same applied index have the same state.
+//! - C3: No acknowledged write is lost.
+//! - C4: Terms never decrease and no node votes twice, even across restarts. Commit and applied indexes never
+//!   decrease while a process runs.
+//! - C5: No vote or acknowledgement is sent before it is durable.
+//! - C6: Membership changes one at a time, and joint configurations end. Three voters become fewer only on
+//!   request.
+//! - C7: Replaying the log and loading a snapshot give the same objects, history and sessions.
+//! - C8: Corruption is detected and the store is not opened, except in the last batch, where it looks like a
+//!   torn write.
+//! - C9: A write that a failing or full disk rejected is not acknowledged.
+//! - C10: A wiped replica does not start under its old ID, and a rolled-back one stops.
+//! - A1: Operations are strictly serializable, checked by revision and by searching for a linearization.
+//! - A2: Each client sees only increasing revisions.
+//! - A3: A retried request is applied once.
+//! - A4: Watch events arrive in order, once, complete and without gaps.
+//! - A5: Lists and watches agree.
+//! - A6: Local reads on a node never go back in time, even across restarts.
+//! - A7: A key never expires before its TTL, by the clock of the leader that expires it.
+//! - L1: The cluster makes progress once a majority is healed, and converges once all nodes are.
+//! - L2: An isolated leader steps down, and a returning node does not depose the leader.
+//!
+//! Responses that take more than 5 s are checked by revision only, and the linearization search stops after
+//! 300,000 steps, because slow reads fit almost anywhere.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Scenarios with full disks (docs/decisions/0127).
+//! Scenarios with full disks (raft-store/src/replica/slow_disk.rs).
 
 use raft_store::*;
 

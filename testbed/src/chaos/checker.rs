@@ -1,5 +1,10 @@
 //! Checks a history without knowing the injected faults: each key is linearizable, all watches agree, and
 //! lists are consistent with the watches.
+//!
+//! A seed reproduces the choice of faults but not their timing, so a failed run saves its history, which
+//! `testbed judge FILE` checks again. Writes with an unknown outcome would make the search exponential, so
+//! all values are unique and two watchers record every change. A write that no watcher saw never happened,
+//! unless the watches have a gap.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -204,7 +209,7 @@ fn check_lists(history: &History, changes: &Changes, covered_up_to: u64, violati
 }
 
 /// An agent that restarts without a leader may lack the changes of this many microseconds before it died. This covers a
-/// tick and a sync (docs/decisions/0223).
+/// tick and a sync (docs/decisions/0102).
 const CRASH_WINDOW_MICROS: u64 = 1_000_000;
 
 /// Whether each consecutive run of lists newer than `revision` lasted at most `CRASH_WINDOW_MICROS`, as it does if the agent died

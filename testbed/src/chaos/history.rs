@@ -86,7 +86,7 @@ pub struct List {
     #[serde(default)]
     pub at_least: u64,
     /// The agent warned that its latest changes may be missing, because no leader had confirmed them since it started
-    /// (docs/decisions/0223).
+    /// (docs/decisions/0102).
     #[serde(default, rename = "unsure")]
     pub has_warning: bool,
     #[serde(rename = "at")]

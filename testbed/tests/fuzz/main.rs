@@ -3,6 +3,9 @@
 //!
 //! Inputs are mutations of valid encodings (each crate's `fuzzing` module) and of the files in `crates/fuzz/corpus/TARGET`: encodings of earlier
 //! versions (`seed-*`), which must always be accepted, and earlier findings (`find-*`).
+//!
+//! cargo-fuzz shares these targets and has coverage guidance, but needs its own build. Checksums would reject
+//! almost every mutation, so each input is also tried with corrected ones.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a whole test crate")]
 
 mod mutate;

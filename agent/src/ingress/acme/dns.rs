@@ -2,6 +2,16 @@
 //!
 //! A record is stored before it is published. [`remove_records`] removes the stored ones whenever no order runs,
 //! which covers an order that has ended, one that was aborted, and one of an earlier leader.
+//!
+//! The removal is repeated after 90 seconds, because a deposed leader's update may arrive late. Orders stay
+//! serial while their records propagate, and an interrupted one is placed again, which needs no stored state.
+//!
+//! - The provider finds the zone, because the resolver may see another one with split DNS.
+//! - Naming a server in an Issuer needs a cluster-wide permission. A filter on addresses would not help: a
+//!   name server may accept unsigned updates from the nodes.
+//! - TSIG has no MD5 or SHA-1, which hickory lacks.
+//! - Selectors apply only in an issuer with a `dns01` solver, and an ACME Certificate yields its Secret to an
+//!   Ingress. Earlier releases stored both without effect, so cert-manager's rules would stop their renewals.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

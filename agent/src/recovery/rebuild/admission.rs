@@ -1,7 +1,7 @@
 //! The leader's side of a rejoin: replaces a member's key on the member list.
 //!
 //! The request must come from the listed key, and no other agent may have been heard with that identity
-//! recently; otherwise a cloned disk could displace the original (`docs/decisions/0211`). The node keeps its
+//! recently; otherwise a cloned disk could displace the original. The node keeps its
 //! name, address and address block, so its pods keep their addresses. The old key is rejected from then on,
 //! and the autopilot eventually moves its vote to the new one. The response is sent only after the change is
 //! committed.

@@ -2,6 +2,8 @@
 //!
 //! Their names are interned, so that they are `&'static Kind` like the built-in ones. Each distinct set of names
 //! stays in memory until the process ends, which costs about 1 kB. Schemas are not interned.
+//!
+//! Counting references instead would change every signature that takes a kind.
 
 use std::collections::BTreeMap;
 

@@ -3,6 +3,15 @@
 //! The directory is renamed into place only after it is complete, matches the configuration's diff ID, and is
 //! synced; a correct blob digest is not enough. It is shared by all images that have the layer or, if its
 //! contents depend on the lower layers, by those that also have the same lower layers.
+//!
+//! A tar depends on lower layers for the mode of `/tmp` when it only adds `/tmp/x`, for the target of a link,
+//! or for whether a whiteout hides anything. Docker and containerd therefore always key by the whole chain,
+//! and unpack a layer again for each base. Here lower layers are read, without a mount, only where the tar
+//! leaves something unspecified.
+//!
+//! Pitfalls of overlayfs: a whiteout that hides nothing is listed as a name that cannot be opened; a lower
+//! directory cannot be used twice, so the lower copy of a repeated layer is omitted; and copying up a file
+//! breaks its hard links.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,11 @@
 //! Parses ingress-nginx's annotations for forward authentication.
+//!
+//! Every node checks the reach of an `auth-url` all the time, because networks and policies change later. It
+//! asks whether some pod of the namespace could connect, because a tenant chooses its pods' labels.
+//!
+//! The client chooses the `Host` header, and must not choose the server with it. So `$host` never goes
+//! through DNS, and is looked up only at the protected route's host or a less specific one. Another host is
+//! not looked up in the routes, where any namespace could claim it.
 
 use api::Object;
 use api::gateway::is_standard_port;

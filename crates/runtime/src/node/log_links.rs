@@ -3,6 +3,11 @@
 //! Both are links into one read-only mount of the [log store](super::log_store), which a collector gets with its own
 //! mount of /var/log. A task of its own does this work, so that no pod waits for /var/log or fails because of it.
 //! Only links whose targets have this module's form are removed: a kubelet makes directories and absolute links.
+//!
+//! Links to the data directory would lead nowhere in a collector's container. Real files would be lost on a
+//! full /var/log, and a kubelet would delete them. A running collector would not see a later mount for each
+//! pod, and a mount on /var/log/pods itself would hide a kubelet's files. An upgrade exchanges a pod's `logs`
+//! directory for a link in one rename, so its shim keeps writing.
 
 use std::collections::BTreeMap;
 use std::fs;

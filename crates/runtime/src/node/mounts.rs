@@ -1,5 +1,8 @@
 //! Mounts and unmounts filesystems below the runtime's directories. Nothing outside the given directory is
 //! ever unmounted, not even by propagation.
+//!
+//! `/proc/self/mountinfo` shows the main thread's mount namespace, so mounts are read from
+//! `/proc/thread-self`.
 
 use std::fs;
 use std::io;

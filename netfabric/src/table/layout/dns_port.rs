@@ -2,6 +2,9 @@
 //!
 //! The port is rewritten without state, after every filter on the way in and before every filter on the way out.
 //! Connection tracking, policies, host firewalls and other nodes therefore see only port 53.
+//!
+//! No socket option lets TCP share the port, and DNAT would need a conntrack entry for each query. nftables
+//! cannot rewrite the port of a UDP query without a checksum, so such a query is lost.
 
 use super::{base_chain, cidr_set, regular_chain, set_literal};
 use crate::desired::{Desired, Services};

@@ -3,6 +3,9 @@
 //!
 //! These connections keep their source address, so that the destination's policies can select it. Each direction
 //! travels in the overlay of its destination.
+//!
+//! An interface in each network would change running pods with every new tenant. Their DNS view gains all
+//! Services, but not the names of pods, which a tenant could choose to shadow any domain.
 
 use super::{cidr_set, regular_chain, set_literal};
 use crate::desired::Desired;

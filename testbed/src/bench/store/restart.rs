@@ -2,7 +2,7 @@
 //! serves all of them. The same cluster is then used by `catch_up`.
 //!
 //! The files are in the page cache, and memory is touched beforehand where possible. On a hypervisor that
-//! reclaims free memory, the first access to a 4 KiB page takes 8 µs instead of 2 (docs/decisions/0118).
+//! reclaims free memory, the first access to a 4 KiB page takes 8 µs instead of 2.
 
 use std::path::Path;
 use std::time::Duration;

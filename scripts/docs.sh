@@ -52,11 +52,6 @@ linked_files | sort -u | xargs cp --parents --target-directory "$stage/src"
 } >"$stage/src/SUMMARY.md"
 
 mv "$stage/src/docs/book.toml" "$stage"
-{
-    echo '[output.html.redirect]'
-    # shellcheck disable=SC2016
-    sed -nE 's,^\| `(.*)\.md` \| \[(.*)\.md\].*,"/docs/\1.html" = "\2.html",p' docs/reference/moved-pages.md
-} >>"$stage/book.toml"
 
 mdbook build "$stage" --dest-dir "$site"
 echo "docs: open $site/index.html"

@@ -107,7 +107,7 @@ fn links_lead_to_files_and_headings_that_exist() {
 #[test]
 fn every_page_is_in_an_index() {
     let mut listed = BTreeSet::new();
-    for directory in ["docs", "docs/decisions", "docs/formats"] {
+    for directory in ["docs", "docs/internals", "docs/decisions", "docs/formats"] {
         let index = format!("{directory}/README.md");
 
         // Only these rows become chapters of the site (scripts/docs.sh).
@@ -120,9 +120,32 @@ fn every_page_is_in_an_index() {
     let paths = pages().into_iter().map(|page| page.path);
     let missing = paths.filter(|path| path.starts_with("docs/") && !listed.contains(path));
     assert_none(
-        "pages without a row in the README.md of docs, docs/decisions or docs/formats:",
+        "pages without a row in the README.md of docs, docs/internals, docs/decisions or docs/formats:",
         missing.collect(),
     );
+}
+
+#[test]
+fn redirects_lead_to_pages_and_headings_that_exist() {
+    let book = read("docs/book.toml");
+    let (_, redirects) = book.split_once("[output.html.redirect]").expect("the site has redirects");
+
+    let mut broken = Vec::new();
+    for line in redirects.lines().filter(|line| line.starts_with('"')) {
+        let entry = line.replace('"', "").replace(".html", ".md");
+        let (former, link) = entry.split_once(" = ").expect("a redirect has a target");
+        let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+
+        let former = root().join(former.trim_start_matches('/'));
+        let target = fs::read_to_string(former.with_file_name(file));
+        let has_anchor = |text: String| anchors(&text).iter().any(|found| found == anchor);
+        let is_found = target.is_ok_and(|text| anchor.is_empty() || has_anchor(text));
+        if former.exists() || !is_found {
+            broken.push(line.to_owned());
+        }
+    }
+
+    assert_none("redirects in docs/book.toml that lead nowhere, or replace a page:", broken);
 }
 
 #[test]

@@ -190,7 +190,7 @@ impl BuildHost for Host {
             ));
         }
 
-        self.tokio.block_on(self.until_disconnect(images::registry::download(url, to)))
+        self.tokio.block_on(self.until_disconnect(http_client::download(url, to)))
     }
 
     fn report(&self, progress: BuildEvent) -> io::Result<()> {

@@ -15,7 +15,6 @@ use tokio::time::timeout;
 use super::Finding;
 use crate::clock;
 use crate::network::paths::echo::Echo;
-use crate::pods::probing::tls;
 
 /// The timeout of each attempt of a probe.
 const ATTEMPT_TIMEOUTS_MS: [u64; 4] = [100, 400, 1000, 1500];
@@ -244,7 +243,7 @@ async fn find_path_mtu(mesh: SocketAddr, mut smallest_lost: usize) -> usize {
 
 /// Reads the peer's time from the `Date` header of an API response.
 async fn peer_time(api: TcpStream) -> Option<Timestamp> {
-    let mut api = tls::connect(api, "skein").await.ok()?;
+    let mut api = http_client::handshake_unverified(api, "skein").await.ok()?;
     let mut response = [0; 512];
     api.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").await.ok()?;
 

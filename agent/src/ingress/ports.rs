@@ -27,7 +27,6 @@ use crate::cluster::Cluster;
 use crate::config::{Ipv6Addresses, PublishAddresses};
 use crate::members::lifecycle::Lifecycle;
 use crate::network::ingress_state::Listening;
-use crate::pods::probing::tls;
 use crate::store::read_unversioned;
 use sockets::Sockets;
 
@@ -182,7 +181,7 @@ fn host_port_user(view: &View, node_name: &str, port: u16) -> Option<String> {
 fn start(cluster: &Cluster) -> io::Result<(Arc<Proxy>, Arc<Workers>)> {
     // A quarter of the descriptors for clients, and a quarter for backends.
     let max_connections = (getrlimit(Resource::RLIMIT_NOFILE)?.0 / 4).min(MAX_CLIENTS) as usize;
-    let dialer = Dialer::new(&tls::without_verification().map_err(io::Error::other)?, max_connections);
+    let dialer = Dialer::new(&http_client::Trust::any().config(), max_connections);
     let workers = Workers::start(std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN))?;
     let proxy = Arc::new(Proxy::new(dialer, acme::challenge_lookup(cluster.store.clone()), max_connections));
     spawn(write_access_log(proxy.clone(), cluster.config.data.join(ACCESS_LOG)));

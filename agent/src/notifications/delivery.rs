@@ -6,10 +6,10 @@ use api::skein_v1::WebhookTarget;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use http_client::{BufferedClient, Proxies};
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::http::request::Builder;
 use hyper::{Method, Request, StatusCode, Uri};
-use ingress::acme::{Http, Proxies};
 use percent_encoding::percent_decode_str;
 use url::Url;
 
@@ -46,7 +46,7 @@ pub enum DeliveryError {
     #[error(transparent)]
     Target(#[from] TargetError),
     #[error("the request failed: {0}")]
-    Request(ingress::acme::Failure),
+    Request(Box<dyn std::error::Error + Send + Sync>),
     #[error("it responded with {0}, and redirects are not followed: configure the final URL")]
     Redirect(StatusCode),
     #[error("it responded with {0}")]
@@ -146,9 +146,8 @@ async fn send(target: &WebhookTarget, method: Method, payload: Payload) -> Resul
     let request =
         request.body(Bytes::from(payload.body)).map_err(|error| DeliveryError::Request(error.into()))?;
 
-    let proxies = Proxies::from_environment().map_err(DeliveryError::Request)?;
-    let bundle = STANDARD.encode(&target.ca_certificate);
-    let http = Http::trusting(proxies, &bundle).await.map_err(DeliveryError::Request)?;
+    let proxies = Proxies::from_environment().map_err(|error| DeliveryError::Request(error.into()))?;
+    let http = BufferedClient::trusting(proxies, pki::certificates_der(&target.ca_certificate)).await;
 
     match http.send(request).await.map_err(DeliveryError::Request)?.status() {
         status if status.is_success() => Ok(()),

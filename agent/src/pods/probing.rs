@@ -4,7 +4,6 @@
 
 mod grpc;
 mod http;
-pub(crate) mod tls;
 
 use std::time::Duration;
 

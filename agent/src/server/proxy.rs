@@ -22,7 +22,6 @@ use super::path::Resource;
 use super::relay::relay;
 use crate::clock::spawn;
 use crate::objects::{Freshness, Objects, Target};
-use crate::pods::probing::tls;
 use crate::timing::DIAL_TIMEOUT;
 use links::LinkRewriter;
 
@@ -78,7 +77,7 @@ pub async fn handle(objects: &Objects, resource: &Resource, mut request: Request
     };
     let stream = connecting.map_err(|elapsed| unavailable(&elapsed))?.map_err(|error| unavailable(&error))?;
     let stream: Box<dyn Stream> = if proxy_target.tls {
-        Box::new(tls::connect(stream, host).await.map_err(|error| unavailable(&error))?)
+        Box::new(http_client::handshake_unverified(stream, host).await.map_err(|error| unavailable(&error))?)
     } else {
         Box::new(stream)
     };

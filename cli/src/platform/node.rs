@@ -111,5 +111,5 @@ pub fn unpack_context(file: File, directory: &Path) -> io::Result<bool> {
 }
 
 pub async fn download(url: &str, to: &mut File) -> io::Result<()> {
-    images::registry::download(url, to).await
+    http_client::download(url, to).await
 }

@@ -3,14 +3,11 @@
 
 mod challenge;
 mod credentials;
-mod document;
 mod failure;
 mod hosts;
 mod http;
-mod proxy;
 mod push;
 mod redirects;
-mod resolver;
 mod retry_after;
 mod tags;
 mod tokens;
@@ -21,6 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use api::reference::Reference;
+use http_client::{HttpClient, MIN_WINDOW_BYTES, Payload, Tokens};
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderName, RANGE};
 use hyper::{Method, Response, StatusCode};
@@ -32,11 +30,8 @@ use tokio::sync::mpsc;
 use crate::manifest::{self, Index};
 use crate::{Digest, Manifest, ManifestError, platform};
 pub use credentials::Credential;
-pub use document::{DocumentError, fetch_document};
 pub use hosts::{HostsConfigError, mirrors};
 use hosts::{RegistryHost, load_hosts};
-pub use http::download;
-use http::{HttpClient, Payload, Tokens};
 pub use push::{Blob, PushOutcome};
 
 /// The directory of this node's per-registry configuration.
@@ -242,7 +237,7 @@ impl Registry {
 
         let mut servers = Vec::new();
         for host in hosts {
-            let http = HttpClient::new(&host.tls)?;
+            let http = http::client(&host.tls)?;
             let authority = if host.is_mirror { host.authority() } else { &name };
             let credentials = credentials
                 .iter()
@@ -368,7 +363,7 @@ impl Registry {
             let failure = self.download_blob_from((digest, size), &mut received, to, progress).await.err();
 
             // A transfer that still makes progress starts the count again.
-            failures = if received - start >= http::MIN_WINDOW_BYTES { 0 } else { failures + 1 };
+            failures = if received - start >= MIN_WINDOW_BYTES { 0 } else { failures + 1 };
 
             match failure {
                 Some(error) if error.is_retryable() => {
@@ -399,7 +394,7 @@ impl Registry {
 
         // A server without range support restarts from the beginning, so skip the bytes already received.
         let mut to_skip = if response.status() == StatusCode::PARTIAL_CONTENT { 0 } else { *received };
-        let mut body = http::RateCheckedBody::new(response.into_body(), &self.name);
+        let mut body = http::rate_checked(response.into_body(), &self.name);
         while let Some(mut bytes) = body.next_chunk().await? {
             let skipped = to_skip.min(bytes.len() as u64);
             to_skip -= skipped;

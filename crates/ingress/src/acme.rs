@@ -21,6 +21,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
+use http_client::BufferedClient;
 use hyper::{Method, Request, StatusCode};
 use instant_acme::{
     AuthorizationStatus, BodyWrapper, BytesResponse, CertificateIdentifier, ChallengeStatus, ChallengeType,
@@ -31,7 +32,7 @@ use serde_json::{Value, json};
 use crate::certificates::secret_value;
 use crate::clock;
 pub use history::{History, self_check_delay_s};
-pub use http::{Failure, Http, Proxies};
+pub use http::{Failure, client_trusting};
 pub use renewal::{Certificate, RenewalInfo, SERVER_ANNOTATION, Window};
 pub use self_check::{CHALLENGE_PATH, SelfCheckError, self_check};
 
@@ -41,14 +42,14 @@ const POLL_POLICY: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(
 /// The requests of one attempt to obtain a certificate. Once the CA rate-limits it, no further requests are made.
 #[derive(Clone)]
 pub struct Session {
-    http: Http,
+    http: BufferedClient,
     /// The latest `Retry-After` of any response, and of one with status 429 or 503, in Unix seconds.
     retry_after: Arc<AtomicI64>,
     throttled_until: Arc<AtomicI64>,
 }
 
 impl Session {
-    pub fn new(http: Http) -> Session {
+    pub fn new(http: BufferedClient) -> Session {
         Session { http, retry_after: Arc::default(), throttled_until: Arc::default() }
     }
 

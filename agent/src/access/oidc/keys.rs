@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use images::registry::{DocumentError, fetch_document};
+use http_client::{DocumentError, fetch_document};
 use jsonwebtoken::jwk::{AlgorithmParameters, CommonParameters, EllipticCurve, Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey};
 use serde::Deserialize;

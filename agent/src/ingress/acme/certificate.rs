@@ -13,10 +13,10 @@ use api::ingress::{ACME_RETRY, ACME_SELF_CHECK};
 use api::typed::{Acme, CertificateSpec, DnsSolver, Ingress, IngressClass, Secret};
 use api::{Object, keys};
 use control::ingress_hosts::{GatewayObjects, Host, Hosts};
+use http_client::{BufferedClient, Proxies};
 use ingress::acme::dns::PROPAGATION_TIMEOUT;
 use ingress::acme::{
-    self, Account, Certificate, Failure, History, Http, OrderRequest, Proofs, Proxies, RenewalInfo,
-    SelfCheckError, Session,
+    self, Account, Certificate, Failure, History, OrderRequest, Proofs, RenewalInfo, SelfCheckError, Session,
 };
 use ingress::signing::{self, SigningRequest, Validity};
 use raft_store::{Revision, View};
@@ -524,6 +524,6 @@ fn check_host_ownership(view: &View, namespace: &str, names: &[&str]) -> Result<
     }
 }
 
-async fn issuer_http_client(issuer: &IssuerSettings) -> Result<Http, Failure> {
-    Http::trusting(Proxies::from_environment()?, Acme::new(&issuer.acme).ca_bundle()).await
+async fn issuer_http_client(issuer: &IssuerSettings) -> Result<BufferedClient, Failure> {
+    acme::client_trusting(Proxies::from_environment()?, Acme::new(&issuer.acme).ca_bundle()).await
 }

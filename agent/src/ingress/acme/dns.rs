@@ -20,8 +20,9 @@ use std::time::Duration;
 
 use api::certificates::solvers::{self, DNS_PORT};
 use api::typed::DnsSolver;
+use http_client::{BufferedClient, Proxies};
+use ingress::acme::Failure;
 use ingress::acme::dns::{self, Placement, Provider, Resolver, TxtRecord};
-use ingress::acme::{Failure, Http, Proxies};
 use raft_store::Revision;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -68,7 +69,7 @@ async fn open_provider(leader: &Leader, solver: &Value, namespace: &str) -> Resu
         None => None,
     };
 
-    let http = Http::trusting(Proxies::from_environment()?, "").await?;
+    let http = BufferedClient::trusting(Proxies::from_environment()?, Vec::new()).await;
     Provider::new(solver, secret.as_ref(), http)
 }
 

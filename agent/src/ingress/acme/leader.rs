@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ingress::acme::{self, Failure, Http, Proxies, SelfCheckError};
+use http_client::{BufferedClient, Proxies};
+use ingress::acme::{self, Failure, SelfCheckError};
 use raft_store::Epoch;
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::objects::Objects;
-use crate::pods::probing::tls;
 use crate::store::TransactionBuilder;
 
 /// Prefix of the challenge responses in the store; a token follows. Anyone can read them over HTTP.
@@ -68,7 +68,7 @@ impl Leader {
             self.put(&key, proof, SELF_CHECK_PROOF_LIFETIME).await?;
         }
 
-        let http = Http::new(Proxies::from_environment()?, tls::without_verification()?);
+        let http = BufferedClient::unverified(Proxies::from_environment()?).await;
         for name in names {
             if let Err(error) = acme::self_check(&http, name, token, proof).await {
                 return Ok(Err(error));

@@ -10,17 +10,12 @@ use serde_json::{Value, json};
 use super::*;
 use crate::ingress::gateways::statuses::Surroundings;
 use crate::network::tests::{Rng, random_change};
-use crate::pods::probing::tls;
 use crate::testing::Bed;
 
 const HOSTS: [&str; 6] = ["a.test", "b.test", "c.test", "d.other", "*.test", ""];
 
 fn proxy() -> Proxy {
-    Proxy::new(
-        Dialer::new(&tls::without_verification().unwrap(), 1),
-        Box::new(|_| Box::pin(async { None })),
-        1,
-    )
+    Proxy::new(Dialer::new(&http_client::Trust::any().config(), 1), Box::new(|_| Box::pin(async { None })), 1)
 }
 
 fn pick<'a>(rng: &mut Rng, choices: &[&'a str]) -> &'a str {

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use url::{Position, Url};
 
-use super::{Target, resolve_port, tls};
+use super::{Target, resolve_port};
 use crate::pods::fields::non_empty;
 use crate::pods::probes::Success;
 
@@ -112,7 +112,7 @@ async fn get(url: &Url, headers: &HeaderMap) -> Result<Response<()>, String> {
     let stream = TcpStream::connect((host, port)).await.map_err(|error| format!("{host}:{port}: {error}"))?;
 
     let response = if url.scheme() == "https" {
-        send(tls::connect(stream, host).await?, request).await
+        send(http_client::handshake_unverified(stream, host).await?, request).await
     } else {
         send(stream, request).await
     };

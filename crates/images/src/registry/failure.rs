@@ -1,9 +1,10 @@
 //! Explains a registry's unsuccessful response.
 
+use http_client::Redirected;
 use hyper::body::Incoming;
 use hyper::{Response, StatusCode};
 
-use super::http::{self, Redirected};
+use super::http;
 use super::{MAX_RESPONSE_BYTES, Registry, RegistryError, Server, retry_after};
 
 /// Messages that add nothing to the status.

@@ -9,11 +9,11 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use api::reference::Reference;
+use http_client::{Payload, Redirected};
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, LOCATION};
 use hyper::{Method, Response, StatusCode, Uri};
 
-use super::http::{self, Payload, Redirected};
 use super::{
     Credential, MAX_FAILURES, RETRY_DELAY_MS, Registry, RegistryCall, RegistryError, Server, challenge,
     encode_query_value, load_hosts,
@@ -126,7 +126,7 @@ impl Registry {
         let location = session
             .headers()
             .get(LOCATION)
-            .and_then(|location| http::resolve_redirect(&base, location.to_str().ok()?));
+            .and_then(|location| http_client::resolve_redirect(&base, location.to_str().ok()?));
         let location = location
             .ok_or_else(|| self.invalid_response("the upload response has no Location header"))?
             .to_string();

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use http_client::Redirected;
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, HeaderName};
 use hyper::{Response, StatusCode};
 
-use super::http::Redirected;
 use super::{Registry, RegistryCall, RegistryError, Server, challenge, origin};
 
 /// The number of other servers that may ask for a token during one request.

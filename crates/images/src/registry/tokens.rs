@@ -1,12 +1,13 @@
 //! Registry authentication. A token is requested with a username and password, or with the refresh token from
 //! an earlier login. The refresh token is sent only to the token service that the registry names.
 
+use http_client::Payload;
 use hyper::Method;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use serde::Deserialize;
 
 use super::challenge::Challenge;
-use super::http::{self, Payload};
+use super::http;
 use super::{Credential, MAX_RESPONSE_BYTES, Registry, RegistryError, Server, encode_query_value};
 
 #[derive(Default, Deserialize)]

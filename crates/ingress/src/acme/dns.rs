@@ -17,8 +17,9 @@ use api::Object;
 use api::certificates::solvers;
 use api::typed::DnsSolver;
 use hickory_proto::rr::Name;
+use http_client::BufferedClient;
 
-use super::http::{Failure, Http};
+use super::http::Failure;
 use crate::certificates::secret_value;
 use acme_dns::AcmeDns;
 use cloudflare::Cloudflare;
@@ -50,7 +51,11 @@ pub struct Provider {
 
 impl Provider {
     /// `secret` is the one that [`solvers::credentials`] names.
-    pub fn new(solver: DnsSolver<'_>, secret: Option<&Object>, http: Http) -> Result<Provider, Failure> {
+    pub fn new(
+        solver: DnsSolver<'_>,
+        secret: Option<&Object>,
+        http: BufferedClient,
+    ) -> Result<Provider, Failure> {
         let credential = match solvers::credentials(solver).zip(secret) {
             Some((reference, secret)) => {
                 let value = secret_value(secret, reference.key())

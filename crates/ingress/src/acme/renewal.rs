@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 use api::Object;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use http_client::BufferedClient;
 use jiff::Timestamp;
 use serde::Deserialize;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 
-use super::http::{Http, retry_after};
+use super::http::retry_after;
 use crate::certificates;
 
 /// The annotation of Secrets that names the CA whose account or certificate they hold.
@@ -107,7 +108,7 @@ pub struct RenewalInfo {
 }
 
 impl RenewalInfo {
-    pub async fn fetch(http: &Http, server: &str, id: &str, now: i64) -> RenewalInfo {
+    pub async fn fetch(http: &BufferedClient, server: &str, id: &str, now: i64) -> RenewalInfo {
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]
         struct Document {

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use http_client::BufferedClient;
 use hyper::Uri;
 use hyper::header::LOCATION;
-
-use super::http::Http;
 
 /// The path below which every node answers challenges.
 pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
@@ -29,7 +28,12 @@ pub enum SelfCheckError {
 }
 
 /// Checks that `name` answers `token` with `expected`. Like a CA, `http` must accept any certificate.
-pub async fn self_check(http: &Http, name: &str, token: &str, expected: &[u8]) -> Result<(), SelfCheckError> {
+pub async fn self_check(
+    http: &BufferedClient,
+    name: &str,
+    token: &str,
+    expected: &[u8],
+) -> Result<(), SelfCheckError> {
     let unreachable = |why: String| SelfCheckError::Unreachable { name: name.into(), why };
     let check = async {
         let mut url = format!("http://{name}{CHALLENGE_PATH}{token}");

@@ -3,6 +3,7 @@
 
 use std::convert::Infallible;
 
+use http_client::{BufferedClient, Proxies};
 use hyper::Response;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -30,7 +31,7 @@ struct Mock {
 }
 
 impl Mock {
-    async fn start(respond: Respond) -> (Http, Mock) {
+    async fn start(respond: Respond) -> (BufferedClient, Mock) {
         let pair = rcgen::generate_simple_self_signed(["ca.test".into()]).unwrap();
         let key = rustls_pki_types::PrivateKeyDer::Pkcs8(pair.signing_key.serialize_der().into());
         let tls = rustls::ServerConfig::builder().with_no_client_auth();
@@ -39,9 +40,7 @@ impl Mock {
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://user:pw@{}", listener.local_addr().unwrap());
-        let proxies =
-            Proxies::from_variables(|name| if name == "NO_PROXY" { String::new() } else { url.clone() })
-                .unwrap();
+        let proxies = Proxies::new(&url, &url, "").unwrap();
 
         let proxy = mock.clone();
         clock::spawn(async move {
@@ -54,7 +53,7 @@ impl Mock {
             }
         });
 
-        (Http::trusting(proxies, &STANDARD.encode(pair.cert.pem())).await.unwrap(), mock)
+        (client_trusting(proxies, &STANDARD.encode(pair.cert.pem())).await.unwrap(), mock)
     }
 
     fn proxy(&self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
@@ -203,18 +202,10 @@ fn ari_identifier_keeps_the_serial_sign_byte() {
     assert_eq!(id(&secret).unwrap(), "a2V5.AIdlQyE");
 }
 
-#[test]
-fn proxy_selection_skips_no_proxy_and_loopback() {
-    let proxies_with = |proxy: &str| {
-        Proxies::from_variables(|name| if name == "NO_PROXY" { "lan.test,10.0.0.0/8" } else { proxy }.into())
-    };
-    let proxies = proxies_with("http://proxy.test:3128").unwrap();
-    let is_proxied = |host| proxies.for_url(&format!("https://{host}/").parse().unwrap()).is_some();
-    assert_eq!(
-        ["ca.test", "ca.lan.test", "10.1.1.1", "localhost"].map(is_proxied),
-        [true, false, false, false]
-    );
-    assert!(proxies_with("socks5://proxy.test").err().unwrap().to_string().contains("HTTPS_PROXY must be"));
+#[tokio::test]
+async fn a_bundle_without_certificates_is_an_error() {
+    let client = client_trusting(Proxies::new("", "", "").unwrap(), &STANDARD.encode("text")).await;
+    assert_eq!(client.err().unwrap().to_string(), "the caBundle has no PEM certificate");
 }
 
 #[tokio::test]

@@ -53,7 +53,10 @@ fn assert_fails(result: Result<Value, testbed::http::HttpError>, expected: &str)
 
 #[test]
 fn admission_and_aggregation() {
-    let world = &World::cluster(3, "admission");
+    // No proxy listens there, so every case also shows that webhooks and aggregated APIs are not proxied.
+    let world = &World::unjoined_with_variable(3, "admission", "HTTPS_PROXY=http://localhost:1");
+    world.form_cluster();
+
     let server = &Server::start(world);
     let leader = world.leader(0).unwrap();
     let host = (leader + 1) % 3;

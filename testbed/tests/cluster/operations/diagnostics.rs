@@ -212,17 +212,7 @@ fn unpack_checked_bundle(world: &World, name: &str, secrets: &[String]) -> Strin
 
 #[test]
 fn bundle_has_no_secrets_and_needs_no_quorum() {
-    let world = World::without_agents(2, "bundle");
-    for host in world.testbed.hosts() {
-        let proxy = "HTTPS_PROXY=http://u:hunter2@localhost:1";
-        let line = format!("{proxy} exec skein agent --cgroup-parent {}", host.cgroup_parent());
-        host.start_program_as_agent(vec!["/bin/sh".into(), "-c".into(), line], false).unwrap();
-    }
-
-    for host in 0..2 {
-        world.wait_for_unjoined_agent(host);
-    }
-
+    let world = World::unjoined_with_variable(2, "bundle", "HTTPS_PROXY=http://u:hunter2@localhost:1");
     world.form_cluster();
     let secrets = plant_secrets(&world);
     let assert_file_contains = |file: &str, text: &str| {

@@ -87,6 +87,7 @@ fn leader_death_is_reported_despite_a_hanging_receiver() {
 
     run_in_order(cases![
         test_message_shows_what_is_wrong(fixture),
+        own_certificate_of_a_receiver_can_be_trusted(fixture),
         idle_cluster_sends_heartbeats_and_writes_nothing(fixture),
         next_leader_sends_what_the_dead_one_noticed(fixture),
     ]);
@@ -119,6 +120,19 @@ fn test_message_shows_what_is_wrong(Fixture { world, json, .. }: &Fixture) {
     let error = expect_exit(world, 0, "skein notifications test untrusted", 1, "certificate");
     assert!(!error.contains(SECRET), "{error}");
     expect_success(world, 0, "skein notifications rm untrusted");
+}
+
+fn own_certificate_of_a_receiver_can_be_trusted(Fixture { world, .. }: &Fixture) {
+    let receiver = Receiver::self_signed(world, 9444);
+    std::fs::write(world.host(0).srv_path().join("server.crt"), &receiver.ca_certificate).unwrap();
+
+    let add = format!("skein notifications add own {}", receiver.url);
+    expect_success(world, 0, &format!("{add} --ca-file /srv/ca.pem"));
+    expect_exit(world, 0, "skein notifications test own", 1, "certificate");
+
+    expect_success(world, 0, &format!("{add} --ca-file /srv/server.crt --replace"));
+    expect_exit(world, 0, "skein notifications test own", 0, "own accepted a test message");
+    expect_success(world, 0, "skein notifications rm own");
 }
 
 fn idle_cluster_sends_heartbeats_and_writes_nothing(fixture: &Fixture) {

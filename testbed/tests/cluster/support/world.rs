@@ -40,6 +40,21 @@ impl World {
         world
     }
 
+    /// Like [`World::unjoined`], with `NAME=VALUE` in the environment of the agents alone.
+    pub fn unjoined_with_variable(hosts: usize, name: &str, variable: &str) -> World {
+        let world = World::without_agents(hosts, name);
+        for host in world.testbed.hosts() {
+            let line = format!("{variable} exec skein agent --cgroup-parent {}", host.cgroup_parent());
+            host.start_program_as_agent(vec!["/bin/sh".into(), "-c".into(), line], false).unwrap();
+        }
+
+        for host in 0..hosts {
+            world.wait_for_unjoined_agent(host);
+        }
+
+        world
+    }
+
     /// Waits for an agent that belongs to no cluster.
     pub fn wait_for_unjoined_agent(&self, index: usize) {
         self.wait_for_agent(self.host(index)).unwrap();

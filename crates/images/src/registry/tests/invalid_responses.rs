@@ -8,7 +8,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::{LAYER, client_for, credentials, http_response, index, manifest};
-use crate::registry::http::MIN_WINDOW_BYTES;
 use crate::registry::*;
 use crate::{ImageStore, PutError};
 
@@ -126,7 +125,7 @@ fn invalid_blobs_fail_the_pull_and_leave_no_files() {
         assert!(message.contains(words), "{message}");
     }
 
-    assert_eq!(MIN_WINDOW_BYTES, 65536);
+    assert_eq!(http_client::MIN_WINDOW_BYTES, 65536);
 }
 
 #[test]

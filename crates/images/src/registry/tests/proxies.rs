@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use http_client::{HttpClient, Payload, Proxies};
 use hyper::Method;
 use hyper::header::AUTHORIZATION;
 use rustls::ServerConfig;
@@ -13,8 +14,8 @@ use tokio_rustls::TlsAcceptor;
 
 use super::http_response;
 use crate::registry::RegistryError;
-use crate::registry::http::{HttpClient, Payload, read_to_end};
-use crate::registry::proxy::Proxies;
+use crate::registry::hosts::TlsOptions;
+use crate::registry::http::{read_to_end, tls_config};
 
 /// Serves one request and returns its head.
 async fn proxy(listener: &TcpListener, response: &[u8]) -> String {
@@ -32,8 +33,8 @@ async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> String {
     String::from_utf8(request).unwrap().to_lowercase()
 }
 
-fn proxies(https: &str, http: &str, no_proxy: &str) -> Result<Proxies, RegistryError> {
-    Proxies::new(("HTTPS_PROXY", https.into()), ("HTTP_PROXY", http.into()), no_proxy)
+fn client(https_proxy: &str, http_proxy: &str, options: &TlsOptions) -> HttpClient {
+    HttpClient::new(Proxies::new(https_proxy, http_proxy, "").unwrap(), tls_config(options).unwrap())
 }
 
 #[test]
@@ -42,8 +43,7 @@ fn requests_use_the_proxy_of_their_scheme() {
     runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://user:word@{}", listener.local_addr().unwrap());
-        let http =
-            HttpClient::with_proxies(proxies(&address, &address, "").unwrap(), &Default::default()).unwrap();
+        let http = client(&address, &address, &TlsOptions::default());
         let get = async |url: &str| http.send(&Method::GET, url, Vec::new(), &Payload::Empty).await;
 
         let yes = http_response("200 OK", b"yes");
@@ -56,7 +56,7 @@ fn requests_use_the_proxy_of_their_scheme() {
         let (response, request) = tokio::join!(get("https://r.test/v2/a"), proxy(&listener, &refusal));
         assert!(request.starts_with("connect r.test:443 http/1.1\r\n"), "{request}");
         assert!(request.contains("proxy-authorization: basic dxnlcjp3b3jk\r\n"), "{request}");
-        let response = response.unwrap_err().to_string();
+        let response = RegistryError::from(response.unwrap_err()).to_string();
         let words = format!(
             "https://r.test is unreachable: through the proxy http://{}: ",
             listener.local_addr().unwrap()
@@ -84,11 +84,7 @@ fn tls_is_tunneled_through_the_proxy() {
     runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let http = HttpClient::with_proxies(
-            proxies(&address, "", "").unwrap(),
-            &crate::registry::hosts::TlsOptions { authorities: vec![authority], ..Default::default() },
-        )
-        .unwrap();
+        let http = client(&address, "", &TlsOptions { authorities: vec![authority], ..Default::default() });
 
         let registry = async {
             let (mut stream, _) = listener.accept().await.unwrap();
@@ -109,31 +105,4 @@ fn tls_is_tunneled_through_the_proxy() {
         assert_eq!(read_to_end(response.unwrap().into_body(), "r.test", 9).await.unwrap(), b"yes");
         assert!(request.starts_with("get /v2/a http/1.1\r\n") && request.contains("secret"), "{request}");
     });
-}
-
-#[test]
-fn no_proxy_and_loopback_bypass_the_proxy() {
-    let configured_proxies =
-        proxies("proxy.test:3128", "https://proxy.test", "corp.test,10.0.0.0/8").unwrap();
-    for (server, expected_proxy) in [
-        ("https://r.io/v2/", Some("http://proxy.test:3128/")),
-        ("http://r.io/v2/", Some("https://proxy.test/")),
-        ("https://r.corp.test/", None),
-        ("https://notcorp.test/", Some("http://proxy.test:3128/")),
-        ("https://10.1.2.3:5000/", None),
-        ("http://localhost:5000/", None),
-        ("https://registry.skein:5000/", None),
-        ("http://127.0.0.9/", None),
-        ("http://[::1]:5000/", None),
-    ] {
-        let chosen_proxy =
-            configured_proxies.for_server(&server.parse().unwrap()).map(|proxy| proxy.uri().to_string());
-        assert_eq!(chosen_proxy.as_deref(), expected_proxy, "{server}");
-    }
-
-    assert!(proxies("", "", "").unwrap().for_server(&"https://r.io/".parse().unwrap()).is_none());
-    for invalid in ["socks5://proxy.test", "http://", "a b"] {
-        let message = proxies(invalid, "", "").err().unwrap().to_string();
-        assert!(message.starts_with("HTTPS_PROXY in the agent's environment"), "{message}");
-    }
 }

@@ -68,7 +68,7 @@ fn an_empty_post_has_a_length() {
     };
 
     let status = with_server(None, respond, async |port| {
-        let http = HttpClient::new(&Default::default()).unwrap();
+        let http = http::client(&Default::default()).unwrap();
         let url = format!("http://127.0.0.1:{port}/");
         http.send(&Method::POST, &url, Vec::new(), &Payload::Empty).await.unwrap().status()
     });

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use api::typed::AcmeDnsSolver;
 use hickory_proto::rr::Name;
+use http_client::BufferedClient;
 use hyper::Request;
 use hyper::header::CONTENT_TYPE;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::record::{TxtRecord, absolute};
-use crate::acme::http::{Failure, Http};
+use crate::acme::http::Failure;
 
 /// An account keeps its latest values, enough for a name and its wildcard.
 pub const MAX_VALUES: usize = 2;
@@ -19,7 +20,7 @@ pub struct AcmeDns {
     url: String,
     /// By domain.
     accounts: BTreeMap<String, Account>,
-    http: Http,
+    http: BufferedClient,
 }
 
 /// The server's response to a registration.
@@ -32,7 +33,7 @@ struct Account {
 }
 
 impl AcmeDns {
-    pub fn new(solver: AcmeDnsSolver<'_>, accounts: &str, http: Http) -> Result<AcmeDns, Failure> {
+    pub fn new(solver: AcmeDnsSolver<'_>, accounts: &str, http: BufferedClient) -> Result<AcmeDns, Failure> {
         // The parser's message could quote a password.
         let accounts = serde_json::from_str(accounts).map_err(|_| {
             format!(

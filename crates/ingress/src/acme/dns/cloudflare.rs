@@ -3,6 +3,7 @@
 use api::typed::CloudflareSolver;
 use bytes::Bytes;
 use hickory_proto::rr::Name;
+use http_client::BufferedClient;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Method, Request};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -11,7 +12,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::json;
 
 use super::record::{TTL_S, TxtRecord, ancestors, relative};
-use crate::acme::http::{Failure, Http};
+use crate::acme::http::Failure;
 
 const API_URL: &str = "https://api.cloudflare.com/client/v4";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_');
@@ -20,7 +21,7 @@ const PERMISSIONS: &str = "the token needs the permissions Zone:Read and DNS:Edi
 pub struct Cloudflare {
     pub(super) url: String,
     headers: HeaderMap,
-    http: Http,
+    http: BufferedClient,
 }
 
 #[derive(Deserialize)]
@@ -48,7 +49,11 @@ struct StoredRecord {
 
 impl Cloudflare {
     /// `credential` is an API token, or the account's global key.
-    pub fn new(solver: CloudflareSolver<'_>, credential: &str, http: Http) -> Result<Cloudflare, Failure> {
+    pub fn new(
+        solver: CloudflareSolver<'_>,
+        credential: &str,
+        http: BufferedClient,
+    ) -> Result<Cloudflare, Failure> {
         let header = |text: &str| {
             HeaderValue::from_str(text)
                 .map_err(|_| "the credentials for Cloudflare contain control characters")

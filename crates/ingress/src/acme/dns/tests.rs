@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tokio::net::{TcpListener, UdpSocket};
 
 use super::*;
-use crate::acme::http::Proxies;
+use crate::acme::http::client_trusting;
 use crate::clock;
 
 type Records = Arc<Mutex<Vec<Record>>>;
@@ -112,7 +112,7 @@ fn reference() -> Value {
 
 async fn provider(solver: Value, credential: &str) -> Result<Provider, Failure> {
     let secret = Object(json!({"data": {"key": STANDARD.encode(credential)}}));
-    let http = Http::trusting(Proxies::from_variables(|_| String::new())?, "").await?;
+    let http = client_trusting(http_client::Proxies::new("", "", "")?, "").await?;
     Provider::new(DnsSolver::new(&solver), Some(&secret), http)
 }
 

@@ -73,7 +73,21 @@ impl Receiver {
         let certificate =
             authority.sign_member(&request, "hook", &names, jiff::Timestamp::now(), day).unwrap();
 
-        let chain = vec![pki::certificate_der(&certificate).unwrap()];
+        Receiver::serving(world, port, &certificate, &key, &authority.certificate)
+    }
+
+    /// Serves a certificate that is its own CA, as `openssl req -x509` makes it.
+    pub fn self_signed(world: &World, port: u16) -> Receiver {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut parameters = rcgen::CertificateParams::new([OUTSIDE_ADDRESS.to_string()]).unwrap();
+        parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let certificate = parameters.self_signed(&key).unwrap().pem();
+
+        Receiver::serving(world, port, &certificate, &key.serialize_pem(), &certificate)
+    }
+
+    fn serving(world: &World, port: u16, certificate: &str, key: &str, ca_certificate: &str) -> Receiver {
+        let chain = vec![pki::certificate_der(certificate).unwrap()];
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder =
@@ -82,7 +96,7 @@ impl Receiver {
 
         Receiver {
             url: format!("https://{OUTSIDE_ADDRESS}:{port}"),
-            ca_certificate: authority.certificate.clone(),
+            ca_certificate: ca_certificate.into(),
             state: listen(world, port, Some(Arc::new(config))),
         }
     }

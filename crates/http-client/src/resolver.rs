@@ -1,6 +1,7 @@
-//! Resolves each host name once per pull or push. If the first name server is down, every lookup waits for it to time out.
+//! Resolves each host name once per client. If the first name server is down, every lookup waits for it to time out.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -10,8 +11,6 @@ use hyper_util::client::legacy::connect::dns::Name;
 use parking_lot::Mutex;
 use tower_service::Service;
 
-use super::RegistryError;
-
 /// With the defaults of resolv.conf(5), the resolver gives up after two attempts of 5 s at each of three servers.
 const TIMEOUT: Duration = Duration::from_secs(35);
 
@@ -19,16 +18,15 @@ const TIMEOUT: Duration = Duration::from_secs(35);
 pub struct Resolver(Arc<Mutex<BTreeMap<String, Vec<SocketAddr>>>>);
 
 impl Resolver {
-    pub async fn resolve(&self, host: &str) -> Result<Vec<SocketAddr>, RegistryError> {
+    pub async fn resolve(&self, host: &str) -> Result<Vec<SocketAddr>, io::Error> {
         let name = host.trim_matches(['[', ']']);
         if let Some(addresses) = self.0.lock().get(name) {
             return Ok(addresses.clone());
         }
 
-        let unresolved = |reason: String| RegistryError::Unresolved { host: host.into(), reason };
         let lookup = tokio::time::timeout(TIMEOUT, tokio::net::lookup_host((name, 0))).await;
-        let lookup = lookup.map_err(|_| unresolved("the DNS lookup timed out".into()))?;
-        let addresses: Vec<SocketAddr> = lookup.map_err(|error| unresolved(error.to_string()))?.collect();
+        let lookup = lookup.map_err(|_| io::Error::other("the DNS lookup timed out"))?;
+        let addresses: Vec<SocketAddr> = lookup?.collect();
         self.0.lock().insert(name.into(), addresses.clone());
 
         Ok(addresses)
@@ -42,10 +40,10 @@ impl Resolver {
 
 impl Service<Name> for Resolver {
     type Response = std::vec::IntoIter<SocketAddr>;
-    type Error = RegistryError;
-    type Future = std::pin::Pin<Box<dyn Future<Output = Result<Self::Response, RegistryError>> + Send>>;
+    type Error = io::Error;
+    type Future = std::pin::Pin<Box<dyn Future<Output = Result<Self::Response, io::Error>> + Send>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), RegistryError>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), io::Error>> {
         Poll::Ready(Ok(()))
     }
 

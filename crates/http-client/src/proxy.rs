@@ -1,59 +1,56 @@
 //! Chooses between a direct connection and a proxy, using HTTPS_PROXY, HTTP_PROXY and NO_PROXY as Docker and
 //! containerd do. Localhost and the cluster's registry are never proxied. A proxy can read the traffic only
-//! if the registry uses plain HTTP.
+//! if the server uses plain HTTP.
 
 use std::io::{Error, IoSlice};
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use api::reference::OWN_REGISTRY;
 use hyper::Uri;
 use hyper::header::HeaderValue;
 use hyper::rt::{Read, ReadBufCursor, Write};
-use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder, MaybeHttpsStream};
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tower_service::Service;
 
-use super::RegistryError;
-use super::resolver::Resolver;
+use crate::error::HttpError;
+use crate::resolver::Resolver;
 
 /// Selects the proxy for each server.
 #[derive(Clone)]
 pub struct Proxies(Arc<Matcher>);
 
 impl Proxies {
-    pub fn from_environment() -> Result<Proxies, RegistryError> {
-        let read =
-            |name: &'static str| (name, variable_in_either_case(name, |name| std::env::var(name).ok()));
-        Proxies::new(read("HTTPS_PROXY"), read("HTTP_PROXY"), &read("NO_PROXY").1)
+    pub fn from_environment() -> Result<Proxies, HttpError> {
+        let read = |name| variable_in_either_case(name, |name| std::env::var(name).ok());
+        Proxies::new(&read("HTTPS_PROXY"), &read("HTTP_PROXY"), &read("NO_PROXY"))
     }
 
-    /// Each proxy is given as its variable's name and value. An empty value means no proxy.
-    pub fn new(
-        https: (&'static str, String),
-        http: (&'static str, String),
-        no_proxy: &str,
-    ) -> Result<Proxies, RegistryError> {
-        for (variable, value) in [&https, &http] {
-            let matcher = Matcher::builder().all(value.clone()).build();
+    /// Takes the values of the three variables. An empty value means no proxy.
+    pub fn new(https: &str, http: &str, no_proxy: &str) -> Result<Proxies, HttpError> {
+        for (variable, value) in [("HTTPS_PROXY", https), ("HTTP_PROXY", http)] {
+            let matcher = Matcher::builder().all(value).build();
             let proxy = matcher.intercept(&Uri::from_static("https://any"));
             let is_supported =
                 proxy.is_some_and(|proxy| matches!(proxy.uri().scheme_str(), Some("http" | "https")));
             if !value.is_empty() && !is_supported {
-                return Err(RegistryError::Proxy { variable });
+                return Err(HttpError::Proxy { variable });
             }
         }
 
-        Ok(Proxies(Arc::new(Matcher::builder().https(https.1).http(http.1).no(no_proxy).build())))
+        Ok(Proxies(Arc::new(Matcher::builder().https(https).http(http).no(no_proxy).build())))
     }
 
-    pub fn for_server(&self, server: &Uri) -> Option<Intercept> {
+    pub(crate) fn for_server(&self, server: &Uri) -> Option<Intercept> {
         let host = server.host()?.trim_matches(['[', ']']);
         let is_local = host == "localhost"
             || OWN_REGISTRY.split(':').next() == Some(host)
@@ -63,7 +60,7 @@ impl Proxies {
 
     /// The `Proxy-Authorization` value for a plain HTTP request. For HTTPS it is sent once, when the tunnel
     /// is opened.
-    pub fn authorization(&self, server: &Uri) -> Option<HeaderValue> {
+    pub(crate) fn authorization(&self, server: &Uri) -> Option<HeaderValue> {
         if server.scheme_str() != Some("http") {
             return None;
         }
@@ -81,10 +78,30 @@ fn variable_in_either_case(name: &str, lookup: impl Fn(&str) -> Option<String>) 
 /// Opens connections, directly or through a proxy.
 #[derive(Clone)]
 pub struct ProxyConnector {
-    pub proxies: Proxies,
-    pub direct: HttpConnector<Resolver>,
+    proxies: Proxies,
+    direct: HttpConnector<Resolver>,
     /// The connection to the proxy may itself use TLS.
-    pub to_proxy: HttpsConnector<HttpConnector<Resolver>>,
+    to_proxy: HttpsConnector<HttpConnector<Resolver>>,
+}
+
+impl ProxyConnector {
+    pub fn new(proxies: Proxies, resolver: Resolver, proxy_tls: ClientConfig, timeout: Duration) -> Self {
+        let mut direct = HttpConnector::new_with_resolver(resolver);
+        direct.enforce_http(false);
+        direct.set_connect_timeout(Some(timeout));
+
+        let to_proxy = with_tls(direct.clone(), proxy_tls);
+        ProxyConnector { proxies, direct, to_proxy }
+    }
+
+    /// Adds TLS with the server, for `https://` URLs.
+    pub fn with_tls(self, tls: ClientConfig) -> HttpsConnector<ProxyConnector> {
+        with_tls(self, tls)
+    }
+}
+
+fn with_tls<C>(connector: C, tls: ClientConfig) -> HttpsConnector<C> {
+    HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().wrap_connector(connector)
 }
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -185,6 +202,33 @@ mod tests {
                 _ => uppercase.map(String::from),
             });
             assert_eq!(value, expected);
+        }
+    }
+
+    #[test]
+    fn no_proxy_and_loopback_bypass_the_proxy() {
+        let configured_proxies =
+            Proxies::new("proxy.test:3128", "https://proxy.test", "corp.test,10.0.0.0/8").unwrap();
+        for (server, expected_proxy) in [
+            ("https://r.io/v2/", Some("http://proxy.test:3128/")),
+            ("http://r.io/v2/", Some("https://proxy.test/")),
+            ("https://r.corp.test/", None),
+            ("https://notcorp.test/", Some("http://proxy.test:3128/")),
+            ("https://10.1.2.3:5000/", None),
+            ("http://localhost:5000/", None),
+            ("https://registry.skein:5000/", None),
+            ("http://127.0.0.9/", None),
+            ("http://[::1]:5000/", None),
+        ] {
+            let chosen_proxy =
+                configured_proxies.for_server(&server.parse().unwrap()).map(|proxy| proxy.uri().to_string());
+            assert_eq!(chosen_proxy.as_deref(), expected_proxy, "{server}");
+        }
+
+        assert!(Proxies::new("", "", "").unwrap().for_server(&"https://r.io/".parse().unwrap()).is_none());
+        for invalid in ["socks5://proxy.test", "http://", "a b"] {
+            let message = Proxies::new(invalid, "", "").err().unwrap().to_string();
+            assert!(message.starts_with("HTTPS_PROXY in the agent's environment"), "{message}");
         }
     }
 }

@@ -130,7 +130,7 @@ chaos-store: ## Check the store's consistency while real agents are killed, paus
 
 fuzz: ## Fuzz every decoder on two cores: SECONDS=60 (in total) TARGET=… SEED=…
 	@scripts/setup.sh
-	@SKEIN_FUZZ_SECONDS=$(SECONDS) SKEIN_FUZZ_TARGET=$(TARGET) SKEIN_FUZZ_SEED=$(SEED) scripts/cargo-test.sh --release -p testbed --test fuzz -- --ignored --nocapture fuzz_for_the_configured_time
+	@SKEIN_FUZZ_SECONDS=$(SECONDS) SKEIN_FUZZ_TARGET=$(TARGET) SKEIN_FUZZ_SEED=$(SEED) scripts/cargo-test.sh --release -p fuzz --test fuzz -- --ignored --nocapture fuzz_for_the_configured_time
 
 fuzz-guided: ## Fuzz the hand-written parsers with cargo-fuzz: SECONDS=60 (each) TARGET=…
 	@scripts/setup.sh fuzz

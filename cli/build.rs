@@ -35,7 +35,7 @@ fn main() -> std::io::Result<()> {
     console::build()
 }
 
-/// Any other build is only a client (src/platform.rs).
+/// Any other build is only a client (src/main.rs).
 fn configure_node() {
     println!("cargo::rustc-cfg=node");
 

@@ -1,55 +1,25 @@
-//! The agent that runs on every node: membership, mesh, API server, controllers, scheduler and pod worker. It
-//! ties the other crates together.
+//! The agent that runs on every node. This crate starts its parts, which are the crates in the directories beside `src`.
 //!
-//! Decisions are made in synchronous cores ([`members::membership`], [`members::liveness`],
-//! [`pods::plan`]), and the drivers around them do the I/O. The modules are layered, as listed in
-//! ARCHITECTURE.md.
+//! Decisions are made in synchronous cores, such as those of `agent_cores`, and the drivers around them do the I/O. The
+//! parts are layered, as listed in ARCHITECTURE.md.
 
-mod access;
-mod backups;
-mod builds;
-pub mod clock;
-mod cluster;
-pub mod config;
-mod controllers;
-mod disks;
-pub mod docker;
-pub mod doctor;
-pub mod drills;
-mod events;
-#[doc(hidden)]
-pub mod fuzzing;
-mod hardware;
-pub mod identity;
-mod images;
-mod ingress;
-pub mod keyring;
-pub mod members;
-pub mod mesh;
-mod metrics;
-mod monitor;
-mod network;
-mod node;
-mod notifications;
-mod objects;
-mod pods;
-pub mod recovery;
-mod replication;
-mod restart;
-pub mod server;
 pub mod start;
-mod store;
-#[cfg(test)]
-mod testing;
-pub mod timing;
-mod volume_moves;
-mod volumes;
-mod webhooks;
 
-pub use config::Config;
-pub use control::directory as volume_directory;
-pub use images::copies::report as copies;
-pub use start::{RunError, run};
+use std::pin::Pin;
+
+pub use agent_cluster::config::{self, Config};
+pub use agent_cluster::mesh::stand_in;
+pub use agent_cores::timing;
+pub use agent_operations::{doctor, drills};
+pub use start::RunError;
+
+/// Boxed, because an `async fn` is compiled in the crate that awaits it, and this one contains the agent.
+type Running = Pin<Box<dyn Future<Output = Result<(), RunError>>>>;
+
+/// Runs the agent until it is stopped.
+pub fn run(config: Config) -> Running {
+    Box::pin(start::run(config))
+}
 
 /// The oldest and the newest cluster version that this binary supports.
 pub fn cluster_versions() -> (raft_store::Version, raft_store::Version) {

@@ -14,6 +14,24 @@ mod wiring;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use agent_cluster::config::Config;
+use agent_cluster::identity::pki::{self, Token};
+use agent_cluster::identity::{self, Identity};
+use agent_cluster::keyring::seal::SealKey;
+use agent_cluster::mesh::wire::{JoinRequest, JoinResponse};
+use agent_cluster::mesh::{check_port, join};
+use agent_cluster::store::{self, OpenMode};
+use agent_cluster::{clock, keyring, restart};
+use agent_disks::images::copies::report::ImageHealth;
+use agent_disks::volumes;
+use agent_members::members::{address, advertised, duplicate_members, timeout_factor};
+use agent_members::recovery::{order, rebuild};
+use agent_pods::pods;
+use agent_server::server;
+use agent_server::server::http::{self, HttpResponse};
+use agent_server::server::listen::{self, Handler};
+use agent_server::server::skein_api::Upload;
+use agent_server::server::{ApiServer, docker_api};
 use api::errors::ApiError;
 pub use api::members::parse_address;
 use api::network::ClusterNetwork;
@@ -30,39 +48,19 @@ use creation::{KeySource, init, restore_cluster, restore_from_repository};
 use host_network::Origin;
 use wiring::start;
 
-use crate::clock;
-use crate::config::Config;
-use crate::identity::pki::{self, Token};
-use crate::identity::{self, Identity};
-use crate::images::copies::report::ImageHealth;
-use crate::keyring;
-use crate::keyring::seal::SealKey;
-use crate::members::{address, advertised, duplicate_members, timeout_factor};
-use crate::mesh::wire::{JoinRequest, JoinResponse};
-use crate::mesh::{check_port, join};
-use crate::recovery::{order, rebuild};
-use crate::restart;
-use crate::server;
-use crate::server::http::{self, HttpResponse};
-use crate::server::listen::{self, Handler};
-use crate::server::skein_api::Upload;
-use crate::server::{ApiServer, docker_api};
-use crate::store::{self, OpenMode};
-use crate::{pods, volumes};
-
 /// The agent cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     #[error(transparent)]
     Identity(#[from] identity::IdentityError),
     #[error(transparent)]
-    Config(#[from] crate::config::ConfigError),
+    Config(#[from] agent_cluster::config::ConfigError),
     #[error(transparent)]
-    Ipv6(#[from] crate::config::Ipv6Error),
+    Ipv6(#[from] agent_cluster::config::Ipv6Error),
     #[error(transparent)]
     Listen(#[from] listen::ListenError),
     #[error(transparent)]
-    Mesh(#[from] crate::mesh::MeshError),
+    Mesh(#[from] agent_cluster::mesh::MeshError),
     #[error(transparent)]
     Store(#[from] store::StoreError),
     #[error(transparent)]
@@ -90,7 +88,7 @@ pub enum RunError {
     #[error("the backup cannot be restored: {0}")]
     Restore(#[from] restore::RestoreError),
     #[error("the backup cannot be restored: {0}")]
-    Repository(#[from] crate::backups::BackupError),
+    Repository(#[from] agent_storage::backups::BackupError),
     #[error(transparent)]
     Keyring(#[from] keyring::SealError),
     #[error("cannot use the backup's keyring: {0}{hint}", hint = recovery_hint(.0))]
@@ -175,12 +173,16 @@ impl SharedPhase {
 /// Runs the agent until the process is ended.
 pub async fn run(config: Config) -> Result<(), RunError> {
     if let Some(address) = config.advertise_address {
-        crate::config::check_advertised(address)?;
+        agent_cluster::config::check_advertised(address)?;
     }
 
     check_ipv6(&config)?;
 
-    crate::timing::set_factor(timeout_factor::saved_factor(&config.data));
+    if !config.limits_clients {
+        ingress::clients::disable_limits();
+    }
+
+    agent_cores::timing::set_factor(timeout_factor::saved_factor(&config.data));
     restart::reap_earlier_children();
     identity::create_private_directory(&config.data)?;
     identity::create_private_directory(&config.run)?;
@@ -366,7 +368,7 @@ async fn request_setup(
     let command = match endpoint {
         Some(Endpoint::Doctor) => {
             let status = Ok("waiting for 'skein init' or 'skein join'".into());
-            return Ok(json!(crate::doctor::check_unjoined(config, status).await));
+            return Ok(json!(agent_operations::doctor::check_unjoined(config, status).await));
         }
         Some(Endpoint::CheckUnjoined) => return Ok(json!({})),
         Some(Endpoint::Init) => {
@@ -489,7 +491,7 @@ async fn execute_setup(
     };
 
     let config = &advertised::configure(config, advertise_flag)?;
-    crate::timing::set_factor(factor);
+    agent_cores::timing::set_factor(factor);
     check_prerequisites(config).await?;
 
     let result = match command {
@@ -560,7 +562,7 @@ async fn join_cluster(
     let warnings = host_network::check(network, Origin::Cluster).await?;
 
     if !greeting.wireguard_ports.is_empty() {
-        let encryption_check = crate::members::encryption::check_machine(&greeting.wireguard_ports);
+        let encryption_check = agent_members::members::encryption::check_machine(&greeting.wireguard_ports);
         encryption_check.await.map_err(RunError::CannotJoinEncrypted)?;
     }
 
@@ -595,7 +597,7 @@ async fn join_cluster(
     };
 
     // Save the identity, and start as a member.
-    crate::network::encryption::prepare_join(&config.data)?;
+    agent_network::network::encryption::prepare_join(&config.data)?;
     identity.save(&config.data)?;
     timeout_factor::apply(&config.data, greeting.timeout_factor.unwrap_or(1));
 
@@ -607,7 +609,7 @@ async fn join_cluster(
 }
 
 /// The fields that all setup responses have.
-fn base_response(cluster: &crate::cluster::Cluster) -> SetupResponse {
+fn base_response(cluster: &agent_cluster::cluster::Cluster) -> SetupResponse {
     SetupResponse {
         cluster: cluster.identity.cluster.clone(),
         name: cluster.name().into(),

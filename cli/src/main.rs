@@ -1,72 +1,44 @@
-//! Entry point of the `skein` binary: parses the command line, runs the command and prints any error.
+//! Entry point of the `skein` binary, which joins the commands and, on Linux, a node's code.
 //!
-//! `skein shim` and `skein oci` are dispatched first, because they must start before any thread exists.
+//! `build.rs` sets `cfg(node)` for Linux with the default feature `node` (docs/decisions/0345-client-only-build.md).
 
-// First, for its macros.
-#[macro_use]
-mod output;
+#[cfg(node)]
+mod agent_command;
 #[cfg(node)]
 mod allocator;
-mod client;
-mod commands;
-mod curl;
-mod platform;
+mod console;
+#[cfg(node)]
+mod logging;
+#[cfg(node)]
+mod node;
+#[cfg(node)]
+#[cfg(test)]
+mod reference;
 #[cfg(node)]
 mod sys;
-mod terminal;
 
 use std::process::ExitCode;
 
-use commands::CommandError;
-use commands::parser::{self, ParseError};
+use commands::binary::{self, Binary};
+use commands::platform::Platform;
 
-/// The exit code for an invalid command line, as in clap.
-const EXIT_USAGE: u8 = 2;
+/// The commit that this binary was built from, if `build.rs` found one.
+const COMMIT: Option<&str> = option_env!("SKEIN_BUILD_COMMIT");
+
+#[cfg(node)]
+const PLATFORM: &dyn Platform = &node::Node;
+#[cfg(not(node))]
+const PLATFORM: &dyn Platform = &commands::platform::ClientOnly;
+
+const BINARY: Binary = Binary { commit: COMMIT, console: console::ASSETS, platform: PLATFORM };
 
 fn main() -> ExitCode {
-    if let Some(code) = platform::run_helper() {
+    // `skein shim` and `skein oci` must start before any thread exists.
+    #[cfg(node)]
+    if let Some(code) = node::run_helper() {
         return code;
     }
-    commands::completion::complete_if_requested();
 
-    let arguments = || std::env::args_os().skip(1).collect();
-    let command = match parser::parse(arguments()) {
-        Ok(command) => command,
-        // Lets scripts distinguish an invalid flag from the container's exit code.
-        Err(ParseError::Clap(error))
-            if error.use_stderr() && std::env::args_os().nth(1).is_some_and(|word| word == "run") =>
-        {
-            let _ = error.print();
-            return ExitCode::from(commands::NOTHING_RAN);
-        }
-        Err(ParseError::Clap(error)) => error.exit(),
-        Err(ParseError::Hint(hint)) => {
-            output::error(&hint);
-            return ExitCode::from(EXIT_USAGE);
-        }
-    };
-
-    let report_failure = |error: &dyn std::fmt::Display| {
-        output::error(error);
-        ExitCode::FAILURE
-    };
-    let client = match command.target.client() {
-        Ok(client) => client,
-        Err(error) => return report_failure(&error),
-    };
-
-    // The same arguments are valid with any default.
-    let command = client
-        .namespace()
-        .and_then(|namespace| parser::parse_in(namespace, arguments()).ok())
-        .unwrap_or(command);
-    match (commands::run(command, client), output::failure()) {
-        (Err(CommandError::InvalidValue(message)), _) => {
-            output::error(&message);
-            ExitCode::from(EXIT_USAGE)
-        }
-        (Err(error), _) => report_failure(&error),
-        (Ok(_), Some(failure)) => report_failure(&failure),
-        (Ok(code), None) => code,
-    }
+    binary::install(BINARY);
+    commands::main()
 }

@@ -453,7 +453,7 @@ fn clock_fault_offsets_only_skein_across_reboots() {
         object["metadata"]["creationTimestamp"].as_str().unwrap().parse::<jiff::Timestamp>().unwrap()
     };
     let days_from_now =
-        |seconds: i64| (seconds - agent::clock::wall().as_second() + DAY_S / 2).div_euclid(DAY_S);
+        |seconds: i64| (seconds - agent_cluster::clock::wall().as_second() + DAY_S / 2).div_euclid(DAY_S);
 
     assert_eq!(play.run_ok("clock leader +400d"), "clock host1 +400d");
     assert_eq!(days_from_now(agent_time().as_second()), 400);

@@ -4,6 +4,24 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use agent_cluster::clock;
+use agent_cluster::cluster::Cluster;
+use agent_cluster::config::Config;
+use agent_cluster::identity::pki::{self, Authority};
+use agent_cluster::identity::roster::{Member, id_of_key};
+use agent_cluster::identity::{self, Identity, roster};
+use agent_cluster::keyring::seal::SealKey;
+use agent_cluster::keyring::{self, Ring, Secrets, signing};
+use agent_cluster::mesh::wire::JoinRequest;
+use agent_cluster::store::{OpenMode, TransactionBuilder};
+use agent_cores::timing;
+use agent_disks::images::copies::repair;
+use agent_disks::images::copies::report;
+use agent_members::members;
+use agent_members::members::encryption::{self, phases::Setting};
+use agent_server::server::ApiServer;
+use agent_server::server::skein_api::Upload;
+use agent_storage::backups::disaster::{self, FetchedBackup};
 use api::network::{ClusterNetwork, SETTINGS_KEY};
 use api::skein_v1::ClusterRestore;
 use api::typed::Namespace;
@@ -15,24 +33,6 @@ use tracing::{Instrument, debug_span, info};
 use super::host_network::{self, Origin};
 use super::wiring::start;
 use super::{RunError, SetupResponse, base_response, node_name, restore};
-use crate::backups::disaster::{self, FetchedBackup};
-use crate::clock;
-use crate::cluster::Cluster;
-use crate::config::Config;
-use crate::identity::pki::{self, Authority};
-use crate::identity::roster::{Member, id_of_key};
-use crate::identity::{self, Identity, roster};
-use crate::images::copies::repair;
-use crate::images::copies::report;
-use crate::keyring::seal::SealKey;
-use crate::keyring::{self, Ring, Secrets, holders, signing};
-use crate::members;
-use crate::members::encryption::{self, phases::Setting};
-use crate::mesh::wire::JoinRequest;
-use crate::server::ApiServer;
-use crate::server::skein_api::Upload;
-use crate::store::{OpenMode, TransactionBuilder};
-use crate::timing;
 
 /// The identity and keys of a new cluster's first member.
 struct NewCluster {
@@ -45,7 +45,8 @@ struct NewCluster {
 impl NewCluster {
     /// Saves the sealed keyring, which this node writes to the store once it is the leader.
     fn seal(&self, config: &Config) -> Result<(), RunError> {
-        let recipients = holders::SealKeys::from([(self.identity.member.node_id(), self.seal_key.public())]);
+        let recipients =
+            agent_cores::voters::SealKeys::from([(self.identity.member.node_id(), self.seal_key.public())]);
         let recovery = Some(self.recovery_key.public());
         let ring = Ring::seal(
             &self.identity.cluster,
@@ -277,7 +278,7 @@ async fn creation_response(cluster: &Cluster, recovery_key: &SealKey) -> Result<
         return Err(RunError::InvalidResponse("the keyring was not written to the store".into()));
     }
 
-    crate::access::credentials::revoke_legacy_in_new_cluster(&cluster.store).await;
+    agent_objects::access::credentials::revoke_legacy_in_new_cluster(&cluster.store).await;
     // `false`: the token's node may become a voter.
     let token = members::join::create_token(cluster, false)
         .await
@@ -297,16 +298,22 @@ async fn write_first_objects(cluster: &Cluster) -> Result<(), RunError> {
         members::join::join_transaction(&cluster.identity.member, cluster.network(), &cluster.store.view());
     let settings = TransactionBuilder::new()
         .put(SETTINGS_KEY, json!(cluster.network()).to_string())
-        .put(crate::server::kubelet::DEFAULT_ON_KEY, "true")
+        .put(agent_server::server::kubelet::DEFAULT_ON_KEY, "true")
         .put(members::timeout_factor::KEY, timing::factor().to_string())
         .put(rebalance::SETTING, json!(rebalance::DEFAULT).to_string());
     transaction.ops.extend(settings.build().ops);
     cluster.store.transact(transaction, None).await.map_err(RunError::InitialObjects)?;
 
     let kind = Namespace::KIND;
-    for name in crate::objects::namespace::DEFAULTS {
+    for name in agent_objects::objects::namespace::DEFAULTS {
         let mut object = Object(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}));
-        crate::objects::admission::prepare_create(kind, "", &mut object, clock::wall(), &clock::uuid());
+        agent_objects::objects::admission::prepare_create(
+            kind,
+            "",
+            &mut object,
+            clock::wall(),
+            &clock::uuid(),
+        );
         api::defaults::apply(kind.type_name, &mut object.0);
         let plan = TransactionBuilder::new().put(&keys::object(kind, "", name), object.to_vec());
         cluster.store.transact(plan.build(), None).await.map_err(RunError::InitialObjects)?;

@@ -7,16 +7,16 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::net::Ipv4Addr;
 
+use agent_cluster::config::Config;
+use agent_cores::timing;
+use agent_operations::drills::local::{self, LocalDrill};
+use agent_pods::pods::processes;
 use api::skein_v1::DrillKind;
 use netfabric::drill::StopToken;
 use tokio::net::UdpSocket;
 use tracing::{error, info, warn};
 
 use super::{reset, wiring};
-use crate::config::Config;
-use crate::drills::local::{self, LocalDrill};
-use crate::pods::processes;
-use crate::timing;
 
 /// Returns when the agent may start. It must hold the agent's lock, and must not have opened anything else.
 pub(super) async fn wait_for_end(config: &Config) {

@@ -1,10 +1,9 @@
 //! Checks that a cluster's ranges and VXLAN port fit this machine, before it becomes a member. A node that is
 //! already a member is never checked.
 
+use agent_cluster::clock::blocking;
 use api::network::ClusterNetwork;
 use netfabric::overlap::{self, HostNetwork, Overlap};
-
-use crate::clock::blocking;
 
 /// Whether the settings can still be changed, which determines the remedy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

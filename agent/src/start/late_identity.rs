@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::identity::{self, Identity};
+use agent_cluster::identity::{self, Identity};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use crate::backups::{self, Backups};
-use crate::identity::credential::Credential;
-use crate::images;
-use crate::images::Images;
-use crate::keyring::data_keys::KeyAccess;
-use crate::members::failure_detector::lead;
-use crate::members::probe::Pings;
-use crate::members::{clock_check, fitness, reach, versions, voters};
-use crate::monitor::{Monitor, autoscaler, history};
-use crate::recovery::{announcement, consistency};
-use crate::store::sessions;
+use agent_cluster::identity::credential::Credential;
+use agent_cluster::keyring::data_keys::KeyAccess;
+use agent_cluster::store::sessions;
+use agent_disks::images;
+use agent_disks::images::Images;
+use agent_members::members::failure_detector::lead;
+use agent_members::members::probe::Pings;
+use agent_members::members::{clock_check, fitness, reach, versions, voters};
+use agent_members::recovery::{announcement, consistency};
+use agent_operations::monitor::{Monitor, autoscaler, history};
+use agent_storage::backups::{self, Backups};
 
 /// Runs until the process ends.
 pub async fn run(
@@ -32,8 +32,8 @@ pub async fn run(
                 () = lead(cluster, &pings, epoch) => {}
                 () = fitness::lead(cluster, epoch) => {}
                 () = voters::run(&keyring, epoch) => {}
-                () = crate::access::rotation::lead(&keyring, epoch) => {}
-                () = crate::keyring::rotation::replace_exposed_data_keys(&keyring, epoch) => {}
+                () = agent_objects::access::rotation::lead(&keyring, epoch) => {}
+                () = agent_cluster::keyring::rotation::replace_exposed_data_keys(&keyring, epoch) => {}
                 () = reach::run(cluster, &pings) => {}
                 () = clock_check::lead(cluster) => {}
                 () = announcement::announce(cluster) => {}
@@ -41,17 +41,17 @@ pub async fn run(
                 () = history::run(cluster, epoch) => {}
                 () = autoscaler::run(&monitor, &images.objects) => {}
                 () = consistency::run(cluster) => {}
-                () = crate::members::encryption::lead(&cluster.store, cluster.network(), epoch) => {}
+                () = agent_members::members::encryption::lead(&cluster.store, cluster.network(), epoch) => {}
                 () = versions::run(&cluster.store, epoch) => {}
-                () = crate::access::keeper::run(cluster) => {}
-                () = crate::access::oidc::refresh::lead(&cluster.store) => {}
-                () = crate::access::credentials::adoption::run(&cluster.store, epoch) => {}
-                () = crate::objects::signer::run(&images.objects, epoch) => {}
-                () = crate::ingress::gateways::statuses::create_class_on_request(&images.objects, epoch) => {}
-                () = crate::server::aggregation::keeper::run(&images.objects, &credential) => {}
+                () = agent_objects::access::keeper::run(cluster) => {}
+                () = agent_objects::access::oidc::refresh::lead(&cluster.store) => {}
+                () = agent_objects::access::credentials::adoption::run(&cluster.store, epoch) => {}
+                () = agent_objects::objects::signer::run(&images.objects, epoch) => {}
+                () = agent_network::ingress::gateways::statuses::create_class_on_request(&images.objects, epoch) => {}
+                () = agent_server::server::aggregation::keeper::run(&images.objects, &credential) => {}
                 () = images.objects.check_policy_types() => {}
                 () = backups::runs::lead(&backups, epoch) => {}
-                () = crate::notifications::lead(&images.objects, epoch) => {}
+                () = agent_operations::notifications::lead(&images.objects, epoch) => {}
                 () = sessions::run(&cluster.store) => {}
                 _ = leadership.wait_for(|state| state.epoch != Some(epoch)) => {}
             }

@@ -9,18 +9,17 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use agent_cluster::config::{Config, VAR_LOG};
+use agent_cluster::identity::stores::Stores;
+use agent_cluster::{clock, identity};
+use agent_cores::timing;
+use agent_pods::pods::processes;
+use agent_pods::pods::processes::PodProcess;
+use agent_server::server::listen::{self, ListenError};
+use agent_storage::replication::teardown;
 use netfabric::{Fabric, FabricConfig};
 use raft_store::{FileDisk, FileDiskError};
 use runtime::Runtime;
-
-use crate::config::{Config, VAR_LOG};
-use crate::identity;
-use crate::identity::stores::Stores;
-use crate::pods::processes;
-use crate::pods::processes::PodProcess;
-use crate::replication::teardown;
-use crate::server::listen::{self, ListenError};
-use crate::{clock, timing};
 
 /// How long killed processes may take to exit.
 const KILL_TIMEOUT_MS: u64 = 5_000;
@@ -91,10 +90,10 @@ pub async fn reset(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetErro
         "blobs",
         "layers",
         "staging",
-        crate::images::build_cache::MOUNTS_DIRECTORY,
+        agent_disks::images::build_cache::MOUNTS_DIRECTORY,
         "pods",
         "uploads",
-        crate::backups::restic::RESTIC_DIRECTORY,
+        agent_storage::backups::restic::RESTIC_DIRECTORY,
         "audit",
     ];
 
@@ -107,7 +106,7 @@ pub async fn reset(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetErro
     }
 
     // A link that cannot be removed leads nowhere.
-    let _ = crate::server::docker_api::socket::update_link(config, false);
+    let _ = agent_server::server::docker_api::socket::update_link(config, false);
 
     // The removal must not descend into an NFS server's files.
     let nfs = config.run.join("nfs");

@@ -5,24 +5,23 @@
 
 use std::path::Path;
 
+use agent_cluster::clock;
+use agent_cluster::identity::roster::{JOIN_TOKEN_PREFIX, MEMBER_PREFIX, Member};
+use agent_cluster::identity::stores::Stores;
+use agent_cluster::identity::{self, Identity, IdentityError};
+use agent_cluster::keyring::{self, Ring};
+use agent_cluster::store::{TransactionBuilder, read_object};
+use agent_members::members::join;
+use agent_members::members::node_settings::{self, NodeSettings};
+use agent_members::recovery::RECOVERY_AUDIT_PREFIX;
+use agent_objects::access::credentials;
+use agent_storage::backups::disaster;
 use api::keys;
 use api::network::ClusterNetwork;
 use api::typed::Node;
 use raft_store::rescue::{RescueError, Rescued};
 use raft_store::{Config as ReplicaConfig, FileDisk, FileDiskError, Transaction, View};
 use serde_json::json;
-
-use crate::access::credentials;
-use crate::backups::disaster;
-use crate::clock;
-use crate::identity::roster::{JOIN_TOKEN_PREFIX, MEMBER_PREFIX, Member};
-use crate::identity::stores::Stores;
-use crate::identity::{self, Identity, IdentityError};
-use crate::keyring::{self, Ring};
-use crate::members::join;
-use crate::members::node_settings::{self, NodeSettings};
-use crate::recovery::RECOVERY_AUDIT_PREFIX;
-use crate::store::{TransactionBuilder, read_object};
 
 /// A backup cannot be restored. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -152,7 +151,8 @@ mod tests {
         old_node.0["spec"]["unschedulable"] = true.into();
 
         let [_, _, key] = join::member_keys("host1", 3);
-        let view = crate::testing::view(&[(key.clone(), old_node.to_vec()), ("a/block/3".into(), vec![])]);
+        let view =
+            agent_cluster::testing::view(&[(key.clone(), old_node.to_vec()), ("a/block/3".into(), vec![])]);
         let ops = restore_changes(&view, &member(0), "x").ops;
         let last_op_on = |key: &str| ops.iter().rfind(|op| &*op.key().0 == key.as_bytes()).unwrap();
         let Op::Put { value, .. } = last_op_on(&key) else { panic!("its Node was deleted") };

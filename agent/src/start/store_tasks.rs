@@ -1,15 +1,14 @@
 //! Background tasks that start when the store opens: connecting to peers, opening this boot's session, and
 //! following the stored member list.
 
+use agent_cluster::clock::{blocking, spawn};
+use agent_cluster::identity::roster::{Member, Roster, read_members};
+use agent_cluster::identity::{self, roster};
+use agent_cluster::mesh::{Class, Mesh};
+use agent_cluster::store::{self, Store};
+use agent_cores::timing;
 use control::features;
 use tracing::error;
-
-use crate::clock::{blocking, spawn};
-use crate::identity::roster::{Member, Roster, read_members};
-use crate::identity::{self, roster};
-use crate::mesh::{Class, Mesh};
-use crate::store::{self, Store};
-use crate::timing;
 
 const TRIM_INTERVAL: std::time::Duration = std::time::Duration::from_secs(30);
 

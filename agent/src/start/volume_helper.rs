@@ -2,12 +2,11 @@
 
 use std::process::ExitCode;
 
+use agent_disks::volumes::{jobs, privacy};
+use agent_storage::backups::volume_jobs;
+use agent_storage::replication::{file_system, files};
+use agent_storage::volume_moves;
 use runtime::helper::child::{self, Handler};
-
-use crate::backups::volume_jobs;
-use crate::replication::{file_system, files};
-use crate::volume_moves;
-use crate::volumes::{jobs, privacy};
 
 const JOBS: &[Handler] = &[
     Handler::of::<jobs::Prepare>(),
@@ -28,7 +27,7 @@ const JOBS: &[Handler] = &[
     Handler::of::<files::Grow>(),
     Handler::of::<files::Remove>(),
     Handler::of::<files::Measure>(),
-    Handler::of::<crate::doctor::ListCopies>(),
+    Handler::of::<agent_operations::doctor::ListCopies>(),
     Handler::of::<file_system::Format>(),
     Handler::of::<file_system::Mount>(),
     Handler::of::<file_system::Unmount>(),

@@ -2,52 +2,56 @@
 
 use std::sync::Arc;
 
+use agent_cluster::clock::comparison::Comparison;
+use agent_cluster::clock::{self, spawn};
+use agent_cluster::cluster::Cluster;
+use agent_cluster::config::{Config, VAR_LOG};
+use agent_cluster::identity::credential::Credential;
+use agent_cluster::identity::roster::Roster;
+use agent_cluster::identity::stores::Stores;
+use agent_cluster::identity::{self, Identity};
+use agent_cluster::keyring;
+use agent_cluster::keyring::data_keys::KeyAccess;
+use agent_cluster::mesh::Mesh;
+use agent_cluster::store::{self, OpenMode, Store};
+use agent_cores::membership::Membership;
+use agent_disks::images::Images;
+use agent_disks::{disks, volumes};
+use agent_members::members;
+use agent_members::members::lifecycle::Lifecycle;
+use agent_members::members::probe::Pings;
+use agent_members::members::{address, duplicate_members, feed_candidates, gossip};
+use agent_members::recovery::{Recovery, backup, rebuild};
+use agent_network::network::Sources;
+use agent_network::network::dns;
+use agent_network::network::ingress_state::IngressState;
+use agent_network::network::paths::Paths;
+use agent_network::{ingress, network};
+use agent_objects::access::Authorizer;
+use agent_objects::access::oidc::Oidc;
+use agent_objects::access::tokens::Tokens;
+use agent_objects::objects::{Objects, token_secrets};
+use agent_operations::drills::{self, Drills};
+use agent_operations::monitor::Monitor;
+use agent_operations::node::{StatusSources, shutdown};
+use agent_operations::{controllers, node};
+use agent_pods::builds::Builder;
+use agent_pods::pods;
+use agent_pods::pods::PodHost;
+use agent_pods::pods::addresses::Addresses;
+use agent_server::server;
+use agent_server::server::audit::AuditLog;
+use agent_server::server::listen::{self, Handler, ListenerOptions};
+use agent_server::server::peer_requests::PeerServer;
+use agent_server::server::pod_streams::PodAccess;
+use agent_server::server::registry::Registry;
+use agent_server::server::{ApiServer, peer_requests};
+use agent_storage::backups::{self, Backups};
+use agent_storage::{replication, volume_moves};
 use netfabric::{Fabric, FabricConfig, LocalPod};
 use raft_store::{Config as ReplicaConfig, Input};
 use runtime::Runtime;
 use tokio::sync::{mpsc, watch};
-
-use crate::access::Authorizer;
-use crate::access::oidc::Oidc;
-use crate::access::tokens::Tokens;
-use crate::backups::{self, Backups};
-use crate::builds::Builder;
-use crate::clock::comparison::Comparison;
-use crate::clock::{self, spawn};
-use crate::cluster::Cluster;
-use crate::config::{Config, VAR_LOG};
-use crate::drills::{self, Drills};
-use crate::identity::credential::Credential;
-use crate::identity::roster::Roster;
-use crate::identity::stores::Stores;
-use crate::identity::{self, Identity};
-use crate::images::Images;
-use crate::keyring;
-use crate::keyring::data_keys::KeyAccess;
-use crate::members;
-use crate::members::lifecycle::Lifecycle;
-use crate::members::membership::Membership;
-use crate::members::probe::Pings;
-use crate::members::{address, duplicate_members, feed_candidates, gossip};
-use crate::mesh::Mesh;
-use crate::monitor::Monitor;
-use crate::network::Sources;
-use crate::network::dns;
-use crate::network::ingress_state::IngressState;
-use crate::network::paths::Paths;
-use crate::node::{StatusSources, shutdown};
-use crate::objects::{Objects, token_secrets};
-use crate::pods::PodHost;
-use crate::pods::addresses::Addresses;
-use crate::recovery::{Recovery, backup, rebuild};
-use crate::server::audit::AuditLog;
-use crate::server::listen::{self, Handler, ListenerOptions};
-use crate::server::peer_requests::PeerServer;
-use crate::server::pod_streams::PodAccess;
-use crate::server::registry::Registry;
-use crate::server::{ApiServer, peer_requests};
-use crate::store::{self, OpenMode, Store};
-use crate::{controllers, disks, ingress, network, node, pods, replication, server, volume_moves, volumes};
 
 use super::store_tasks::{
     connect_to_peers, follow_members, keep_connections, open_session, raft_sender, release_memory,
@@ -78,6 +82,9 @@ pub(super) async fn start(
     let credential = Credential::new(&identity)?;
     let mesh = Mesh::start(&identity, &credential, roster.clone(), incoming_sender)?;
     mesh.set_agreement(keyring::keeper::key_agreement(seal_key.clone()));
+    if !config.limits_clients {
+        mesh.disable_address_limits();
+    }
 
     let store = match open_store(config, &identity, open_mode, &mesh, boot) {
         Ok(store) => store,
@@ -115,7 +122,7 @@ pub(super) async fn start(
     let pings = Arc::new(Pings::new(*cluster.network()));
     let lifecycle = Lifecycle::default();
     let paths = network::paths::start(&cluster, &pings);
-    crate::webhooks::avoid_nodes(roster.clone(), paths.avoided_nodes.clone());
+    agent_objects::webhooks::avoid_nodes(roster.clone(), paths.avoided_nodes.clone());
 
     let sources = Sources {
         me,
@@ -136,7 +143,7 @@ pub(super) async fn start(
 
     // API objects, and what this node's pods need.
     let keyring = KeyAccess { cluster: cluster.clone(), seal_key };
-    let repositories = Arc::new(crate::server::passwords::Passwords::default());
+    let repositories = Arc::new(agent_server::server::passwords::Passwords::default());
     let objects = Objects {
         store: store.clone(),
         keys: keyring.clone(),
@@ -159,7 +166,7 @@ pub(super) async fn start(
 
     // The servers for clients and for other nodes.
     let monitor = Arc::new(Monitor::new(cluster.clone(), host.runtime.clone(), credential.clone()));
-    spawn(crate::monitor::recent::run(monitor.clone()));
+    spawn(agent_operations::monitor::recent::run(monitor.clone()));
     let (jobs, job_queue) = backups::jobs::queue();
     let backups = Arc::new(Backups::new(host.images.clone(), host.runtime.clone(), jobs));
     let server = Arc::new(api_server(&host, &keyring, &monitor, &pings, &credential, &backups));
@@ -196,7 +203,7 @@ pub(super) async fn start(
         backups.clone(),
     ));
 
-    spawn(crate::monitor::history::report_quorum_losses(cluster.clone()));
+    spawn(agent_operations::monitor::history::report_quorum_losses(cluster.clone()));
     spawn(controllers::run(cluster.clone(), host.objects.clone()));
     spawn(token_secrets::run(host.objects.clone()));
     spawn(release_memory(cluster.store.clone()));

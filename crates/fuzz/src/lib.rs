@@ -1,4 +1,4 @@
-//! The fuzz targets of all crates. `testbed/tests/fuzz/main.rs` mutates their inputs at random, and `guided.rs` with
+//! The fuzz targets of all crates. `crates/fuzz/tests/fuzz/main.rs` mutates their inputs at random, and `guided.rs` with
 //! coverage guidance.
 
 pub use api::manifest::fuzzing::Target;
@@ -8,7 +8,11 @@ pub fn all() -> Vec<Target> {
         api::manifest::fuzzing::TARGETS,
         api::protobuf::fuzzing::TARGETS,
         raft_store::fuzzing::TARGETS,
-        agent::fuzzing::TARGETS,
+        agent_cores::fuzzing::TARGETS,
+        agent_cluster::fuzzing::TARGETS,
+        agent_objects::fuzzing::TARGETS,
+        agent_storage::fuzzing::TARGETS,
+        agent_server::fuzzing::TARGETS,
         images::fuzzing::TARGETS,
         ingress::fuzzing::TARGETS,
         runtime::fuzzing::TARGETS,

@@ -150,7 +150,7 @@ pub struct World {
     /// Disables all checkers, for measurements.
     pub skips_checks: bool,
     /// The number of ticks delivered at once. A real driver delivers three while it is receiving messages
-    /// (`agent/src/store/replica_thread.rs`).
+    /// (`agent/cluster/src/store/replica_thread.rs`).
     pub ticks_per_batch: u64,
     /// Uses production's segment and snapshot sizes, instead of small ones that produce many files.
     pub uses_production_sizes: bool,

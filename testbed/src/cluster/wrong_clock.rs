@@ -27,7 +27,7 @@ impl Nodes {
     pub fn offset_clock(&self, host: &Host, offset: Offset) -> Result<(), ClusterError> {
         self.require_clock_support()?;
 
-        let seconds = offset.seconds(agent::clock::wall().as_second());
+        let seconds = offset.seconds(agent_cluster::clock::wall().as_second());
         self.with_record(host, |node| node.clock = (seconds != 0).then_some(WrongClock { offset, seconds }));
         self.apply_clock_fault(host)
     }

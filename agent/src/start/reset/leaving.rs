@@ -8,6 +8,18 @@ use std::net::UdpSocket;
 use std::path::Path;
 use std::time::Duration;
 
+use agent_cluster::clock;
+use agent_cluster::identity::credential::Credential;
+use agent_cluster::identity::roster::Roster;
+use agent_cluster::identity::{Identity, stores};
+use agent_cluster::mesh::Mesh;
+use agent_cluster::mesh::wire::{self, Request, Response};
+use agent_cluster::store::{TransactionBuilder, list_shared};
+use agent_disks::images::copies::report;
+use agent_disks::images::copies::survey;
+use agent_disks::images::copies::survey::{Stores, Survey};
+use agent_disks::volumes::replicated::COPY_SUFFIX;
+use agent_members::members::duplicate_members;
 use api::replication::{self, Record};
 use api::typed::PersistentVolume;
 use futures_util::future::join_all;
@@ -15,19 +27,6 @@ use images::ImageStore;
 use raft_store::rescue::Rescued;
 use raft_store::{Command, Config as ReplicaConfig, FileDisk, NodeId, Outcome, SessionId, View};
 use tokio::sync::mpsc;
-
-use crate::clock;
-use crate::identity::credential::Credential;
-use crate::identity::roster::Roster;
-use crate::identity::{Identity, stores};
-use crate::images::copies::report;
-use crate::images::copies::survey;
-use crate::images::copies::survey::{Stores, Survey};
-use crate::members::duplicate_members;
-use crate::mesh::Mesh;
-use crate::mesh::wire::{self, Request, Response};
-use crate::store::{TransactionBuilder, list_shared};
-use crate::volumes::replicated::COPY_SUFFIX;
 
 /// How long the cluster remembers a reset. The leader corrects the holder lists within seconds.
 const MARKER_LIFETIME: Duration = Duration::from_secs(3600);

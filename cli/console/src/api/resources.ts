@@ -1,4 +1,4 @@
-// The built-in resources that the console reads. The server forwards no others (cli/src/commands/console/routes.rs).
+// The built-in resources that the console reads. The server forwards no others (crates/commands/src/commands/console/routes.rs).
 
 import type * as api from "./types";
 

@@ -19,7 +19,7 @@ const NAMESPACE = /^[a-z0-9]([a-z0-9-]*[a-z0-9])?$/;
 /** With more objects, their changes are collapsed. */
 const OPEN_DIFFS = 5;
 
-/** See cli/src/commands/console/manifests.rs. */
+/** See crates/commands/src/commands/console/manifests.rs. */
 interface Entry {
   apiVersion: string;
   kind: string;

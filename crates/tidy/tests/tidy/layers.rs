@@ -1,33 +1,39 @@
-//! Checks that the agent's modules import only from their own folder and from those below them.
+//! Checks that within a part of the agent, a module imports only from its own folder and from those below it. Between
+//! the parts, the manifests decide.
 
 use super::cycles;
 
-/// The agent's top-level modules, from the bottom up. Each may use all that come before it.
-const LAYERS: &[(&str, &[&str])] = &[
-    ("base", &["timing", "clock", "hardware", "config", "metrics", "restart", "testing"]),
-    ("transport and identity", &["identity", "mesh"]),
-    ("store", &["store", "cluster", "events"]),
-    ("keyring, membership and recovery", &["keyring", "members", "recovery"]),
-    ("access", &["access"]),
-    ("objects", &["webhooks", "objects", "controllers"]),
-    ("node resources", &["volumes", "images", "disks", "network"]),
-    ("workloads", &["pods", "ingress", "builds", "volume_moves", "replication", "node"]),
-    ("operations", &["backups", "notifications", "doctor", "monitor", "drills"]),
-    ("server", &["docker", "server"]),
-    ("start", &["start", "fuzzing"]),
+/// Each part's top-level modules, from the bottom up. Each may use all that come before it.
+pub const LAYERS: &[(&str, &[&str])] = &[
+    (
+        "agent/cores",
+        &["timing", "testing", "membership", "upgrading", "liveness", "fitness", "voters", "pods", "fuzzing"],
+    ),
+    (
+        "agent/cluster",
+        &[
+            "clock", "hardware", "config", "metrics", "restart", "testing", "identity", "mesh", "store",
+            "cluster", "events", "keyring", "fuzzing",
+        ],
+    ),
+    ("agent/members", &["members", "recovery"]),
+    ("agent/objects", &["access", "webhooks", "objects", "fuzzing"]),
+    ("agent/network", &["network", "ingress"]),
+    ("agent/disks", &["volumes", "images", "disks"]),
+    ("agent/pods", &["pods", "builds"]),
+    ("agent/storage", &["volume_moves", "replication", "backups", "fuzzing"]),
+    ("agent/operations", &["controllers", "node", "notifications", "doctor", "monitor", "drills"]),
+    ("agent/server", &["docker", "server", "fuzzing"]),
+    ("agent", &["start"]),
 ];
 
-/// The position of a top-level module in [`LAYERS`], and the name of its layer.
-fn position(module: &str) -> Option<(usize, &'static str)> {
-    let all = LAYERS.iter().flat_map(|(layer, modules)| modules.iter().map(move |name| (*name, *layer)));
-    all.enumerate().find(|(_, (name, _))| *name == module).map(|(index, (_, layer))| (index, layer))
-}
+/// The imports that point upward in a file below a part's `src`, including those of its tests.
+pub fn violations(modules: &[&str], path: &str, text: &str) -> Vec<String> {
+    let position = |module: &str| modules.iter().position(|name| *name == module);
 
-/// The imports that point upward in a file below `agent/src`, including those of its tests.
-pub fn violations(path: &str, text: &str) -> Vec<String> {
     let module = cycles::module(path);
     let Some(own) = module.first() else { return Vec::new() };
-    let Some((own_index, own_layer)) = position(own) else {
+    let Some(own_index) = position(own) else {
         return vec![format!("{path}: add `{own}` to LAYERS in crates/tidy/tests/tidy/layers.rs")];
     };
 
@@ -42,10 +48,10 @@ pub fn violations(path: &str, text: &str) -> Vec<String> {
         for import in cycles::paths(&cycles::without_comments(text)) {
             let Some(target) = top_level_target(&import, depth) else { continue };
             match position(target) {
-                Some((index, _)) if index <= own_index => {}
-                Some((_, layer)) => found.push(format!(
-                    "{path}: `{import}` points up from `{own}` ({own_layer}) to `{target}` ({layer}): move \
-                     the item down, move the caller up, or pass in what it needs"
+                Some(index) if index <= own_index => {}
+                Some(_) => found.push(format!(
+                    "{path}: `{import}` points up from `{own}` to `{target}`: move the item down, move the \
+                     caller up, or pass in what it needs"
                 )),
                 None => found.push(format!("{path}: import `{import}` from the module that defines it")),
             }
@@ -66,6 +72,8 @@ fn top_level_target(path: &str, depth: usize) -> Option<&str> {
     }
 }
 
+const EXAMPLE: &[&str] = &["clock", "mesh", "store", "server"];
+
 #[test]
 fn an_upward_import_is_found_in_every_form() {
     for (path, text) in [
@@ -77,20 +85,19 @@ fn an_upward_import_is_found_in_every_form() {
         ("mesh.rs", "#[cfg(test)]\nmod tests { use super::super::server::http; }"),
         ("mesh.rs", "fn f() { log(\"use it\"); get(\"https://a\", crate::server::PORT) }"),
     ] {
-        let found = violations(path, text);
+        let found = violations(EXAMPLE, path, text);
         assert_eq!(found.len(), 1, "{text}: {found:?}");
-        let is_complete = [path, "`server` (server)", "move the item"].map(|part| found[0].contains(part));
+        let is_complete = [path, "to `server`", "move the item"].map(|part| found[0].contains(part));
         assert_eq!(is_complete, [true; 3], "{}", found[0]);
     }
 
-    assert_eq!(violations("keyring.rs", "use crate::members::join;").len(), 1, "within one layer");
-    assert_eq!(violations("mesh.rs", "use crate::Config;").len(), 1, "through a re-export");
-    assert_eq!(violations("unlisted.rs", "").len(), 1, "a module without a layer");
+    assert_eq!(violations(EXAMPLE, "mesh.rs", "use crate::Config;").len(), 1, "through a re-export");
+    assert_eq!(violations(EXAMPLE, "unlisted.rs", "").len(), 1, "a module without a layer");
 }
 
 #[test]
 fn downward_imports_and_comments_pass() {
     let text = "//! See [`crate::server`].\nuse crate::{clock, mesh::Mesh};\nuse super::server;\n\
                 #[cfg(test)]\nmod tests { use super::super::node; }";
-    assert_eq!(violations("store/forward.rs", text), Vec::<String>::new());
+    assert_eq!(violations(EXAMPLE, "store/forward.rs", text), Vec::<String>::new());
 }

@@ -6,15 +6,17 @@ use super::{File, assert_none, rust_files};
 const TYPED: &[&str] = &[
     "crates/api/src/validate",
     "crates/control/src/",
-    "agent/src/builds",
-    "agent/src/disks",
-    "agent/src/images",
-    "agent/src/ingress",
-    "agent/src/network",
-    "agent/src/node",
-    "agent/src/objects",
-    "agent/src/pods",
-    "agent/src/volume",
+    "agent/pods/src/builds",
+    "agent/disks/src/disks",
+    "agent/disks/src/images",
+    "agent/network/src/ingress",
+    "agent/network/src/network",
+    "agent/operations/src/node",
+    "agent/objects/src/objects",
+    "agent/pods/src/pods",
+    "agent/cores/src/pods",
+    "agent/disks/src/volumes",
+    "agent/storage/src/volume_moves",
 ];
 
 /// Files below those paths that work on objects of any kind, or on JSON that has no schema.
@@ -22,11 +24,11 @@ const GENERIC: &[&str] = &[
     // Compares the fields that a kind's row names.
     "crates/api/src/validate/values.rs",
     // List metadata and continue tokens.
-    "agent/src/objects/list.rs",
+    "agent/objects/src/objects/list.rs",
     // The stored form of an encrypted object.
-    "agent/src/objects/sealed.rs",
+    "agent/objects/src/objects/sealed.rs",
     // AdmissionReview, which is exchanged with webhooks and never stored.
-    "agent/src/objects/webhooks/review.rs",
+    "agent/objects/src/objects/webhooks/review.rs",
 ];
 
 #[test]

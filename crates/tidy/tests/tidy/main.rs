@@ -27,45 +27,31 @@ const CRATES: &[(&str, &[&str])] = &[
     ("crates/runtime", &["api", "images"]),
     ("crates/control", &["api", "raft-store"]),
     ("crates/diagnosis", &["api", "control", "ingress"]),
-    (
-        "agent",
-        &[
-            "portable",
-            "api",
-            "docker-compat",
-            "custom-resources",
-            "raft-store",
-            "netfabric",
-            "http-client",
-            "ingress",
-            "images",
-            "runtime",
-            "control",
-            "diagnosis",
-        ],
-    ),
+    ("agent/cores", &["api", "raft-store", "control"]),
+    ("agent/cluster", &["api", "portable", "raft-store", "netfabric", "images", "control", "agent-cores"]),
+    ("agent/members", &[LIBRARIES, "agent-cores", "agent-cluster"]),
+    ("agent/objects", &[LIBRARIES, "agent-cores", "agent-cluster"]),
+    ("agent/network", &[LIBRARIES, "agent-cores", "agent-cluster", "agent-members", "agent-objects"]),
+    ("agent/disks", &[LIBRARIES, "agent-cores", "agent-cluster", "agent-objects"]),
+    ("agent/pods", &[LIBRARIES, EARLIER_PARTS]),
+    ("agent/storage", &[LIBRARIES, EARLIER_PARTS]),
+    ("agent/operations", &[LIBRARIES, EARLIER_PARTS]),
+    ("agent/server", &[LIBRARIES, EARLIER_PARTS]),
+    ("agent", &[LIBRARIES, EARLIER_PARTS]),
     ("crates/scenario", &["api"]),
-    ("cli", &["portable", "api", "agent", "docker-compat", "http-client", "images", "runtime", "scenario"]),
-    ("crates/fuzz", &["api", "raft-store", "ingress", "images", "runtime", "agent", "scenario"]),
+    // Only its tests use `agent-cluster`, which `client_only` checks.
+    ("crates/commands", &["portable", "api", "docker-compat", "scenario", "agent-cluster"]),
+    ("cli", &[LIBRARIES, "agent", "commands", "scenario"]),
+    ("crates/fuzz", &[LIBRARIES, EARLIER_PARTS, "scenario"]),
     ("crates/tidy", &["api"]),
-    (
-        "testbed",
-        &[
-            "api",
-            "custom-resources",
-            "raft-store",
-            "netfabric",
-            "ingress",
-            "images",
-            "runtime",
-            "control",
-            "agent",
-            "scenario",
-            "cli",
-            "fuzz",
-        ],
-    ),
+    // Only the lowest parts, so that most edits of the agent do not rebuild it.
+    ("testbed", &[LIBRARIES, "agent-cores", "agent-cluster", "agent-members", "scenario"]),
 ];
+
+/// In [`CRATES`], every crate that is listed before the agent's parts.
+const LIBRARIES: &str = "libraries";
+/// In [`CRATES`], every part of the agent that is listed earlier.
+const EARLIER_PARTS: &str = "earlier parts";
 
 /// The longest that a file may be, without its blank lines, comments and inline tests.
 const MAX_CODE_LINES: usize = 600;
@@ -177,12 +163,33 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
     packages.iter().map(|package| (name(package), ours(package))).collect()
 }
 
+/// The crates that each crate may depend on, by their package names.
+fn allowed_dependencies() -> BTreeMap<String, Vec<String>> {
+    let mut libraries = Vec::new();
+    let mut parts = Vec::new();
+    let mut allowed = BTreeMap::new();
+    for (directory, entries) in CRATES {
+        let expand = |entry: &&str| match *entry {
+            LIBRARIES => libraries.clone(),
+            EARLIER_PARTS => parts.clone(),
+            name => vec![name.to_owned()],
+        };
+        let name = directory.trim_start_matches("crates/").replace('/', "-");
+        allowed.insert(name.clone(), entries.iter().flat_map(expand).collect());
+
+        if directory.starts_with("agent/") {
+            parts.push(name);
+        } else if parts.is_empty() {
+            libraries.push(name);
+        }
+    }
+
+    allowed
+}
+
 #[test]
 fn crate_dependencies_follow_the_layout() {
-    let allowed: BTreeMap<&str, &[&str]> = CRATES
-        .iter()
-        .map(|(directory, allowed)| (directory.trim_start_matches("crates/"), *allowed))
-        .collect();
+    let allowed = allowed_dependencies();
     let mut violations = Vec::new();
 
     for (user, used) in dependencies() {
@@ -191,19 +198,47 @@ fn crate_dependencies_follow_the_layout() {
             continue;
         };
 
-        let wrong = used.iter().filter(|used| !allowed.contains(&used.as_str()));
+        let wrong = used.iter().filter(|used| !allowed.contains(used));
         violations.extend(wrong.map(|used| format!("{user} uses {used}")));
     }
 
     assert_none("dependencies that the layout does not allow:", violations);
 }
 
+/// The names of all packages that go into one, without those of its tests and build scripts.
+fn packages_of(package: &str, flags: &[&str]) -> BTreeSet<String> {
+    let mut command = Command::new(std::env::var("CARGO").unwrap_or_else(|_| "cargo".into()));
+    command.args(["tree", "--locked", "--package", package, "--edges", "normal", "--prefix", "none"]);
+    let output = command.args(flags).current_dir(root()).output().expect("cargo can be run");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+    let tree = String::from_utf8_lossy(&output.stdout);
+    tree.lines().filter_map(|line| line.split(' ').next()).map(String::from).collect()
+}
+
+#[test]
+fn the_cores_do_not_depend_on_tokio() {
+    assert!(packages_of("agent-cluster", &[]).contains("tokio"));
+    assert!(!packages_of("agent-cores", &[]).contains("tokio"));
+}
+
 #[test]
 fn the_agents_modules_import_only_downward() {
     let files = rust_files();
-    let sources = files.iter().filter_map(|file| Some((file.path.strip_prefix("agent/src/")?, &file.text)));
-    let violations = sources.flat_map(|(path, text)| layers::violations(path, text));
-    assert_none("imports in agent/src that break the layers of ARCHITECTURE.md:", violations.collect());
+    let mut violations = Vec::new();
+    for (directory, modules) in layers::LAYERS {
+        let prefix = format!("{directory}/src/");
+        let sources: Vec<_> =
+            files.iter().filter_map(|file| Some((file.path.strip_prefix(&prefix)?, &file.text))).collect();
+        assert!(!sources.is_empty(), "no files match {prefix}");
+
+        for (path, text) in sources {
+            let found = layers::violations(modules, path, text);
+            violations.extend(found.iter().map(|violation| format!("{prefix}{violation}")));
+        }
+    }
+
+    assert_none("imports that break the layers of ARCHITECTURE.md:", violations);
 }
 
 #[test]
@@ -229,7 +264,7 @@ fn import_cycles_are_small() {
 fn fields_that_users_may_write_are_read_or_marked() {
     let files = rust_files();
     let crates = [
-        "agent/src/",
+        "agent/",
         "crates/api/src/",
         "crates/control/src/",
         "crates/custom-resources/src/",

@@ -5,7 +5,7 @@ use super::*;
 
 /// How much unread data a node buffers: the default size of a UDP socket's buffer on Linux.
 const SOCKET_BYTES: usize = 208 << 10;
-/// The idle timeout of a snapshot's connection (`MESH_IDLE` in `agent/src/timing.rs`).
+/// The idle timeout of a snapshot's connection (`MESH_IDLE` in `agent/cores/src/timing.rs`).
 const IDLE_MS: u64 = 3_000;
 
 /// An input that arrived while the process was paused.

@@ -43,7 +43,7 @@ impl Peer {
         let host = etcd.host(etcd.leader()?);
         let process = host.spawn(apiserver_command(host))?;
 
-        let admin = etcd.authority.sign_client("bench", &["system:masters"], agent::clock::wall());
+        let admin = etcd.authority.sign_client("bench", &["system:masters"], agent_cluster::clock::wall());
         let admin = admin.map_err(io::Error::other)?;
         let tls =
             skein::client_tls(&etcd.authority.certificate, &admin.certificate, &admin.key, client::ALPN)?;

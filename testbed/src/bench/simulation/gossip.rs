@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use agent::members::membership::{Effect, Input, Membership};
-use agent::timing::{GOSSIP_MEMBERS_INTERVAL, GOSSIP_PROBE_PERIOD, gossip_exchange_interval};
+use agent_cores::membership::{Effect, Input, Membership};
+use agent_cores::timing::{GOSSIP_MEMBERS_INTERVAL, GOSSIP_PROBE_PERIOD, gossip_exchange_interval};
 use raft_store::NodeId;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 
-use agent::keyring::pki::Authority;
+use agent_cluster::keyring::pki::Authority;
 
 use super::super::BenchError;
 use super::load::{self, Client};
@@ -17,7 +17,7 @@ const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 /// The data directory inside a host. It is on the same disk as skein's store.
 pub const DATA_DIRECTORY: &str = "/var/lib/skein";
-/// As in agent/src/mesh/priority.rs.
+/// As in agent/cluster/src/mesh/priority.rs.
 const NICE_VALUE: &str = "-10";
 
 pub struct Etcd {
@@ -44,9 +44,10 @@ impl Etcd {
     /// Starts `program`, a path in the hosts, in a testbed of three hosts.
     pub fn start_in(settings: TestbedConfig, program: &str, flags: &[&str]) -> Result<Etcd, BenchError> {
         let testbed = Testbed::create(settings)?;
-        let to_bench_error =
-            |error: agent::keyring::pki::PkiError| BenchError::Io(std::io::Error::other(error.to_string()));
-        let now = agent::clock::wall();
+        let to_bench_error = |error: agent_cluster::keyring::pki::PkiError| {
+            BenchError::Io(std::io::Error::other(error.to_string()))
+        };
+        let now = agent_cluster::clock::wall();
         let authority = Authority::create("etcd").map_err(to_bench_error)?;
 
         for host in testbed.hosts() {
@@ -88,9 +89,9 @@ fn write_certificates(
     authority: &Authority,
     host: &Host,
     now: jiff::Timestamp,
-) -> Result<Result<(), std::io::Error>, agent::keyring::pki::PkiError> {
-    let key = agent::keyring::pki::new_key()?;
-    let request = agent::keyring::pki::signing_request(&key)?;
+) -> Result<Result<(), std::io::Error>, agent_cluster::keyring::pki::PkiError> {
+    let key = agent_cluster::keyring::pki::new_key()?;
+    let request = agent_cluster::keyring::pki::signing_request(&key)?;
     let certificate = authority.sign_member(
         &request,
         host.name(),

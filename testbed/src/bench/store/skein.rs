@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use agent::server::store_stream::protocol;
+use agent_cluster::store::protocol;
 use base64::Engine;
 use rustls::RootCertStore;
 use rustls_pki_types::pem::PemObject;
@@ -54,7 +54,7 @@ pub fn access(api: &Api) -> Result<ClientSettings, BenchError> {
         protocol::ALPN,
     )?;
 
-    Ok(ClientSettings { tls, server_name: Some(agent::keyring::pki::SERVER_NAME), port: API_PORT })
+    Ok(ClientSettings { tls, server_name: Some(agent_cluster::keyring::pki::SERVER_NAME), port: API_PORT })
 }
 
 /// The same configuration for a client without a certificate.

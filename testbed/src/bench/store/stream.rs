@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
-use agent::server::store_stream::protocol::{self, Answer, Operation, Read, Reply, StoreRequest};
+use agent_cluster::store::protocol::{self, Answer, Operation, Read, Reply, StoreRequest};
 use raft_store::{Key, Op, Transaction};
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

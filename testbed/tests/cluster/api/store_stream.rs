@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use agent::server::store_stream::protocol::{Answer, Operation, Read};
+use agent_cluster::store::protocol::{Answer, Operation, Read};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use raft_store::{Compare, Expect, Key, Op, Revision, Transaction};

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use agent::server::store_stream::protocol::{Answer, Operation};
+use agent_cluster::store::protocol::{Answer, Operation};
 use raft_store::{Key, Op, Transaction};
 use serde_json::{Value, json};
 use testbed::bench::store::skein;

@@ -96,7 +96,7 @@ fn short_partition_spares_or_stops_pods_gracefully() {
     let deleted_pod = world.api(0).delete(&format!("{path}?gracePeriodSeconds=8")).unwrap();
     let grace_end: jiff::Timestamp =
         deleted_pod["metadata"]["deletionTimestamp"].as_str().unwrap().parse().unwrap();
-    world.until("the grace period has passed for the cluster", || agent::clock::wall() > grace_end);
+    world.until("the grace period has passed for the cluster", || agent_cluster::clock::wall() > grace_end);
     assert_eq!(world.api(0).get(path).unwrap()["metadata"]["uid"], deleted_pod["metadata"]["uid"]);
 
     world.testbed.heal().unwrap();

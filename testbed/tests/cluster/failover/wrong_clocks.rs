@@ -55,7 +55,7 @@ fn job_status(world: &World, name: &str) -> Value {
 
 fn is_current(time: &Value) -> bool {
     let time = time.as_str().and_then(|time| time.parse::<jiff::Timestamp>().ok());
-    time.is_some_and(|time| agent::clock::wall().duration_since(time).abs().as_secs() < 3_600)
+    time.is_some_and(|time| agent_cluster::clock::wall().duration_since(time).abs().as_secs() < 3_600)
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn recovery_from_undetectable_clock_errors() {
 
 fn recovers_from_a_voter_in_1970(world: &World) {
     // This offset puts the clock at the Unix epoch.
-    set_clock(world, 0, -agent::clock::wall().as_second());
+    set_clock(world, 0, -agent_cluster::clock::wall().as_second());
     world.until("the voter is not ready", || readiness(world, 0, "").ends_with("503"));
     assert!(readiness(world, 0, "").contains("a date before this release was built"));
     assert_eq!(readiness(world, 1, ""), "ok 200", "the observer's clock is correct");

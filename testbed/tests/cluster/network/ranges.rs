@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-use agent::keyring::pki::{self, Token};
-use agent::mesh::join;
-use agent::mesh::wire::JoinRequest;
+use agent_cluster::keyring::pki::{self, Token};
+use agent_cluster::mesh::join;
+use agent_cluster::mesh::wire::JoinRequest;
 use nix::sys::signal::Signal;
 use raft_store::Supported;
 use serde_json::{Value, json};

@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-use agent::keyring::pki::{self, Token};
-use agent::mesh::join;
-use agent::mesh::wire::{JoinRequest, JoinResponse};
+use agent_cluster::keyring::pki::{self, Token};
+use agent_cluster::mesh::join;
+use agent_cluster::mesh::wire::{JoinRequest, JoinResponse};
 use nix::sys::signal::Signal;
 use raft_store::{Supported, Version};
 use serde_json::json;

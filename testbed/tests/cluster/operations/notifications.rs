@@ -2,7 +2,7 @@
 
 mod receiver;
 
-use agent::identity::pki;
+use agent_cluster::identity::pki;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;

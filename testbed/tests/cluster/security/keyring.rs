@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use agent::keyring::pki;
-use agent::keyring::seal::SealKey;
-use agent::keyring::{Ring, Secrets, public_key_from_hex, recovery_key};
+use agent_cluster::keyring::pki;
+use agent_cluster::keyring::seal::SealKey;
+use agent_cluster::keyring::{Ring, Secrets, public_key_from_hex, recovery_key};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use nix::sys::signal::Signal;
@@ -323,7 +323,7 @@ fn certificates_renew_live_and_after_expiry() {
 
     let pids = [0, 1].map(|index| world.host(index).agent_pid().unwrap());
     let first_expiries = [0, 1].map(|index| certificate_expiry(&world, index));
-    let now = || agent::clock::wall().as_second();
+    let now = || agent_cluster::clock::wall().as_second();
 
     for (index, end) in first_expiries.into_iter().enumerate() {
         world.until("its first certificate has expired and it has another", || {
@@ -370,7 +370,7 @@ fn cluster_recovers_after_all_certificates_expired() {
         world.host(index).stop_agent(Signal::SIGKILL).unwrap();
     }
 
-    let now = || agent::clock::wall().as_second();
+    let now = || agent_cluster::clock::wall().as_second();
     let last_expiry = (0..3).map(|index| certificate_expiry(&world, index)).max().unwrap();
     world.until("all certificates have expired", || now() > last_expiry + 1);
 
@@ -491,7 +491,7 @@ fn legacy_ca_key_file_moves_into_the_keyring() {
     let (rescued, _) = Rescued::from_backup(&bytes).unwrap();
     let cluster_id = hex::decode(&cluster).unwrap();
     let config = Config::new(id, ClusterId(cluster_id.try_into().unwrap()), 1);
-    let ops = vec![Op::Delete { key: Key::from(agent::keyring::KEYRING_KEY) }];
+    let ops = vec![Op::Delete { key: Key::from(agent_cluster::keyring::KEYRING_KEY) }];
     let changes = Transaction { compares: Vec::new(), ops };
     drop(rescued.bootstrap_new_epoch(FileDisk::open(&log).unwrap(), config, &changes).unwrap());
 

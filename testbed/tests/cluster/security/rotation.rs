@@ -4,7 +4,7 @@ mod long;
 
 use std::collections::BTreeSet;
 
-use agent::keyring::{Secrets, recovery_key};
+use agent_cluster::keyring::{Secrets, recovery_key};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use raft_store::rescue::Rescued;

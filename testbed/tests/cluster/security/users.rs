@@ -5,7 +5,7 @@ mod signing_requests;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use agent::server::store_stream::protocol;
+use agent_cluster::store::protocol;
 use base64::Engine;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -39,7 +39,7 @@ impl<'a> Account<'a> {
     }
 
     fn with_config(world: &'a World, config: Value) -> Account<'a> {
-        let home = format!("/tmp/home-{}", agent::clock::uuid());
+        let home = format!("/tmp/home-{}", agent_cluster::clock::uuid());
         let account = Account { world, home, config };
         let save = account.command("mkdir -p ~/.kube && cat >~/.kube/config");
         save.stdin(account.config.to_string()).run_ok().unwrap();
@@ -114,8 +114,8 @@ impl<'a> Account<'a> {
     }
 
     fn id(&self) -> String {
-        let der = agent::identity::pki::certificate_der(&self.pems()[1]).unwrap();
-        agent::identity::pki::fingerprint(&der)[..16].into()
+        let der = agent_cluster::identity::pki::certificate_der(&self.pems()[1]).unwrap();
+        agent_cluster::identity::pki::fingerprint(&der)[..16].into()
     }
 }
 
@@ -238,7 +238,7 @@ fn unsupported_commands_name_the_remedy(ann: &Account<'_>) {
     ann.fails("skein --kubeconfig ~/missing ps", "cannot read the kubeconfig");
 
     let mut config = ann.config.clone();
-    let ca = agent::identity::pki::Authority::create("other").unwrap().certificate.clone();
+    let ca = agent_cluster::identity::pki::Authority::create("other").unwrap().certificate.clone();
     config["clusters"][0]["cluster"]["certificate-authority-data"] =
         json!(base64::engine::general_purpose::STANDARD.encode(ca));
 

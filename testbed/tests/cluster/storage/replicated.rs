@@ -2,6 +2,7 @@
 
 use api::replication::{CAPACITY_ANNOTATION, Capacity, DirectoryCapacity};
 use serde_json::json;
+use testbed::formation::Formation;
 
 use super::volumes::{claim, pod_using};
 use crate::support::shell::{expect_exit, sh};
@@ -43,7 +44,11 @@ pub fn claim_waits_for_nodes_with_drbd_utils(world: &World) {
 /// Provisions the volume `db` on two nodes that can never attach their copies.
 fn cluster_with_unusable_volume() -> World {
     // Replicated volumes need three voters.
-    let world = World::cluster(3, "promotion");
+    let world = World::without_agents(3, "promotion");
+    hide_drbd_utils(&world);
+    world.start_agents(world.testbed.hosts()).unwrap();
+    world.form_cluster();
+
     for index in 0..2 {
         // The nodes share this machine's kernel, and must not load a module into it.
         sh(&world, index, "if program=$(command -v modprobe); then mount --bind /bin/false $program; fi");

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use agent::recovery::order::{self, Order};
+use agent_members::recovery::order::{self, Order};
 use nix::sys::signal::Signal;
 use serde_json::json;
 use testbed::KillMode;

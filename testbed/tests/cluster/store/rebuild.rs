@@ -266,7 +266,7 @@ fn observer_recovers_from_a_corrupt_sole_voter() {
     let observer = 1 - victim;
     let name = world.host(victim).name().to_owned();
     let key = world.run(victim, &["skein", "cluster", "recovery-key"]);
-    let is_key = |line: &&str| agent::keyring::recovery_key(line).is_some();
+    let is_key = |line: &&str| agent_cluster::keyring::recovery_key(line).is_some();
     let key = key.lines().map(str::trim).find(is_key).unwrap().to_string();
 
     for n in 0..5 {

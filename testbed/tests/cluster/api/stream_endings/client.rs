@@ -5,7 +5,7 @@ use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use agent::mesh::wire::{self, ExecFrame};
+use agent_cluster::mesh::wire::{self, ExecFrame};
 use serde_json::{Value, json};
 
 use crate::support::world::World;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use agent::keyring::pki::Authority;
+use agent_cluster::keyring::pki::Authority;
 use nix::sys::signal::Signal;
 use testbed::KillMode;
 use testbed::bench::store::skein;
@@ -344,7 +344,8 @@ fn a_copy_of_a_stolen_voter_opens_no_listener() {
 
     let certificate = std::fs::read_to_string(world.host(0).srv_path().join("old.ca")).unwrap();
     let authority = Authority { certificate, key: keys.ca_key.clone() };
-    let signed = authority.sign_client("skein-admin", &["system:masters"], agent::clock::wall()).unwrap();
+    let signed =
+        authority.sign_client("skein-admin", &["system:masters"], agent_cluster::clock::wall()).unwrap();
     write_everywhere(&world, "signed.pem", (signed.certificate + &signed.key).as_bytes());
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

@@ -1,0 +1,17 @@
+//! What every part of the agent needs: flags, the node's identity, the mesh, the store and the keyring.
+
+pub mod clock;
+pub mod cluster;
+pub mod config;
+pub mod events;
+#[doc(hidden)]
+pub mod fuzzing;
+pub mod hardware;
+pub mod identity;
+pub mod keyring;
+pub mod mesh;
+pub mod metrics;
+pub mod restart;
+pub mod store;
+#[doc(hidden)]
+pub mod testing;

@@ -1,0 +1,82 @@
+//! The counters and histograms that drivers update as they work. `agent_operations::monitor` adds what it reads at a scrape.
+//!
+//! They are global, because an agent is one process. No label may take a value that a client can choose freely.
+
+use std::sync::LazyLock;
+use std::sync::atomic::AtomicU64;
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::Histogram;
+use prometheus_client::registry::Registry;
+
+type Labels<const N: usize, V = &'static str> = [(&'static str, V); N];
+
+pub struct Metrics {
+    api_requests: Family<Labels<3, String>, Counter>,
+    /// The same requests, with kube-apiserver's labels.
+    kubernetes_requests: Family<Labels<4, String>, Counter>,
+    pub api_seconds: Family<Labels<1, String>, Histogram>,
+    pub registry_requests: Family<Labels<2, String>, Counter>,
+    pub write_seconds: Family<Labels<1>, Histogram>,
+    pub planning_seconds: Histogram,
+    /// By host. Replaced whenever the Ingress routes change.
+    pub ingress_expiry: Family<Labels<1, String>, Gauge<f64, AtomicU64>>,
+}
+
+fn seconds_histogram() -> Histogram {
+    Histogram::new([0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0])
+}
+
+pub static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
+    api_requests: Family::default(),
+    kubernetes_requests: Family::default(),
+    api_seconds: Family::new_with_constructor(seconds_histogram),
+    registry_requests: Family::default(),
+    write_seconds: Family::new_with_constructor(seconds_histogram),
+    planning_seconds: seconds_histogram(),
+    ingress_expiry: Family::default(),
+});
+
+impl Metrics {
+    /// `verb` and `resource` are those of RBAC.
+    pub fn count_api_request(&self, verb: &str, resource: &str, code: &str) {
+        let labels = [("verb", verb), ("resource", resource), ("code", code)];
+        self.api_requests.get_or_create(&labels.map(|(name, value)| (name, value.into()))).inc();
+
+        let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
+        let method = match verb {
+            "create" => "POST".into(),
+            "update" => "PUT".into(),
+            "deletecollection" => "DELETE".into(),
+            _ => verb.to_uppercase(),
+        };
+
+        let labels =
+            [("verb", &*method), ("resource", resource), ("subresource", subresource), ("code", code)];
+        self.kubernetes_requests.get_or_create(&labels.map(|(name, value)| (name, value.into()))).inc();
+    }
+
+    pub fn register(&self, registry: &mut Registry) {
+        registry.register("skein_api_requests", "API requests", self.api_requests.clone());
+        registry.register("apiserver_request", "API requests", self.kubernetes_requests.clone());
+
+        let help = "Time until the API begins its response";
+        registry.register("skein_api_request_duration_seconds", help, self.api_seconds.clone());
+        registry.register("skein_registry_requests", "Registry requests", self.registry_requests.clone());
+
+        let help = "Time until this node's writes are committed or fail";
+        registry.register("skein_raft_write_duration_seconds", help, self.write_seconds.clone());
+
+        let help = "Duration of one pass of the controllers and the scheduler";
+        registry.register("skein_scheduler_pass_duration_seconds", help, self.planning_seconds.clone());
+
+        let help = "When an Ingress host's certificate expires";
+        registry.register(
+            "skein_ingress_certificate_expiry_timestamp_seconds",
+            help,
+            self.ingress_expiry.clone(),
+        );
+    }
+}

@@ -1,0 +1,240 @@
+//! Gossip membership, as a synchronous core: SWIM with suspicion and incarnations (`foca`).
+//!
+//! The result is the set of nodes that this node suspects, which is only a local hint.
+//! [`crate::liveness`] declares nodes dead.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::{NonZeroU8, NonZeroUsize};
+use std::time::Duration;
+
+use foca::{
+    AccumulatingRuntime, Config, Foca, Member as Known, NoCustomBroadcast, PeriodicParams, PostcardCodec,
+    State,
+};
+use raft_store::NodeId;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use serde::{Deserialize, Serialize};
+
+use crate::timing;
+
+/// A member's gossip identity: its Raft ID and boot number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gossiper {
+    pub id: u64,
+    pub boot: u64,
+}
+
+impl foca::Identity for Gossiper {
+    type Addr = u64;
+
+    /// A node that others marked down refutes this with the next number, within the same boot.
+    fn renew(&self) -> Option<Gossiper> {
+        Some(Gossiper { id: self.id, boot: self.boot + 1 })
+    }
+
+    fn addr(&self) -> u64 {
+        self.id
+    }
+
+    fn win_addr_conflict(&self, adversary: &Gossiper) -> bool {
+        self.boot > adversary.boot
+    }
+}
+
+/// A timer that the driver passes back when it expires. Opaque to the driver.
+#[derive(Debug, PartialEq)]
+pub struct Timer(TimerKind);
+
+#[derive(Debug, PartialEq)]
+enum TimerKind {
+    Foca(foca::Timer<Gossiper>),
+    /// Send a probe again.
+    Repeat {
+        to: NodeId,
+        bytes: Vec<u8>,
+    },
+}
+
+pub enum Input {
+    Datagram(Vec<u8>),
+    Timer(Timer),
+    /// The member list, from which gossip learns of new members. Must be repeated every second.
+    Members(Vec<u64>),
+    /// Another member's full gossip state.
+    Exchange(Vec<u8>),
+}
+
+/// An action for the driver.
+#[derive(Debug, PartialEq)]
+pub enum Effect {
+    Send {
+        to: NodeId,
+        bytes: Vec<u8>,
+    },
+    Wake {
+        after: Duration,
+        timer: Timer,
+    },
+    /// The set of suspected members changed.
+    Suspects(BTreeSet<NodeId>),
+}
+
+/// The gossip core of one node.
+pub struct Membership {
+    foca: Foca<Gossiper, PostcardCodec, StdRng, NoCustomBroadcast>,
+    me: u64,
+    timeout_factor: u32,
+    suspects: BTreeSet<NodeId>,
+    /// The listed members that gossip has not met yet, and the number of announcements sent to each. They may
+    /// have died before this boot or before their first message, which gossip alone would never notice.
+    unanswered_announcements: BTreeMap<u64, u32>,
+}
+
+impl Membership {
+    /// `boot` is persisted and increases with every start of this node. `seed` makes the probes reproducible.
+    pub fn new(me: NodeId, boot: u64, seed: u64) -> Membership {
+        // Leaves a gap between two boots for the numbers that `renew` uses.
+        let identity = Gossiper { id: me.0, boot: boot << 20 };
+        let foca = Foca::new(identity, config(), StdRng::seed_from_u64(seed), PostcardCodec);
+        Membership {
+            foca,
+            me: me.0,
+            timeout_factor: 1,
+            suspects: BTreeSet::new(),
+            unanswered_announcements: BTreeMap::new(),
+        }
+    }
+
+    /// For simulations: a core that has known these members for long, and its first timers.
+    pub fn settled(me: NodeId, ids: &[u64], seed: u64) -> (Membership, Vec<Effect>) {
+        let mut core = Membership::new(me, 1, seed);
+        let mut runtime = AccumulatingRuntime::new();
+        let others = ids.iter().filter(|id| **id != me.0).map(|id| Gossiper { id: *id, boot: 1 << 20 });
+        let _ = core.foca.apply_many(others.map(Known::alive), false, &mut runtime);
+        let effects = core.drain_effects(runtime, false);
+        (core, effects)
+    }
+
+    /// Multiplies all timers that are set from now on.
+    pub fn set_timeout_factor(&mut self, factor: u32) {
+        self.timeout_factor = factor;
+    }
+
+    /// Handles one input. Malformed packets are ignored.
+    pub fn handle(&mut self, input: Input) -> Vec<Effect> {
+        let mut runtime = AccumulatingRuntime::new();
+        let is_probe =
+            matches!(input, Input::Timer(Timer(TimerKind::Foca(foca::Timer::ProbeRandomMember(_)))));
+
+        match input {
+            Input::Datagram(bytes) => {
+                let _ = self.foca.handle_data(&bytes, &mut runtime);
+            }
+            Input::Timer(Timer(TimerKind::Repeat { to, bytes })) => return vec![Effect::Send { to, bytes }],
+            Input::Timer(Timer(TimerKind::Foca(timer))) => {
+                let _ = self.foca.handle_timer(timer, &mut runtime);
+            }
+            Input::Members(ids) => self.announce_to_members(&ids, &mut runtime),
+            Input::Exchange(bytes) => {
+                let peer_state: Vec<Known<Gossiper>> = serde_json::from_slice(&bytes).unwrap_or_default();
+                let _ = self.foca.apply_many(peer_state.into_iter(), true, &mut runtime);
+            }
+        }
+
+        self.drain_effects(runtime, is_probe)
+    }
+
+    /// The full gossip state, for the exchange over a stream.
+    pub fn state(&self) -> Vec<u8> {
+        let members: Vec<&Known<Gossiper>> = self.foca.iter_membership_state().collect();
+        serde_json::to_vec(&members).unwrap_or_default()
+    }
+
+    fn announce_to_members(&mut self, ids: &[u64], runtime: &mut AccumulatingRuntime<Gossiper>) {
+        let known: BTreeSet<u64> = self.foca.iter_membership_state().map(|known| known.id().id).collect();
+        self.unanswered_announcements.retain(|id, _| ids.contains(id) && !known.contains(id));
+
+        for id in ids.iter().filter(|id| **id != self.me && !known.contains(id)) {
+            *self.unanswered_announcements.entry(*id).or_default() += 1;
+            let _ = self.foca.announce(Gossiper { id: *id, boot: 0 }, &mut *runtime);
+        }
+
+        // A node that considers all others down stops probing, so a network outage that affects all nodes
+        // would otherwise partition them permanently.
+        if self.foca.num_members() == 0 {
+            for id in ids.iter().filter(|id| **id != self.me && known.contains(id)) {
+                let _ = self.foca.announce(Gossiper { id: *id, boot: 0 }, &mut *runtime);
+            }
+        }
+    }
+
+    /// The members that have not responded to several announcements since this node started.
+    fn never_answered(&self) -> impl Iterator<Item = NodeId> {
+        let is_unknown = |id: &u64| self.foca.iter_membership_state().all(|known| known.id().id != *id);
+        let max_unanswered = timing::GOSSIP_MAX_UNANSWERED * self.timeout_factor;
+        let silent_members =
+            self.unanswered_announcements.iter().filter(move |(_, count)| **count > max_unanswered);
+        silent_members.map(|(id, _)| *id).filter(is_unknown).map(NodeId)
+    }
+
+    fn drain_effects(&mut self, mut runtime: AccumulatingRuntime<Gossiper>, is_probe: bool) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        let copies = if is_probe { self.timeout_factor.min(timing::GOSSIP_PROBE_COPIES) } else { 1 };
+        while let Some((to, bytes)) = runtime.to_send() {
+            let to = NodeId(to.id);
+            effects.push(Effect::Send { to, bytes: bytes.to_vec() });
+            effects.extend((1..copies).map(|copy| Effect::Wake {
+                after: timing::GOSSIP_PROBE_RTT * copy,
+                timer: Timer(TimerKind::Repeat { to, bytes: bytes.to_vec() }),
+            }));
+        }
+
+        while let Some((after, timer)) = runtime.to_schedule() {
+            effects.push(Effect::Wake {
+                after: after * self.timeout_factor,
+                timer: Timer(TimerKind::Foca(timer)),
+            });
+        }
+
+        // Notifications are discarded: the suspects are computed from the state instead.
+        while runtime.to_notify().is_some() {}
+
+        let suspects: BTreeSet<NodeId> = self
+            .foca
+            .iter_membership_state()
+            // This node's own earlier boot is remembered as down, but must not be suspected.
+            .filter(|known| known.state() != State::Alive && known.id().id != self.me)
+            .map(|known| NodeId(known.id().id))
+            .chain(self.never_answered())
+            .collect();
+
+        if suspects != self.suspects {
+            self.suspects = suspects.clone();
+            effects.push(Effect::Suspects(suspects));
+        }
+
+        effects
+    }
+}
+
+fn config() -> Config {
+    let count = |n: usize| NonZeroUsize::new(n).unwrap_or(NonZeroUsize::MIN);
+    let every = |frequency, n| Some(PeriodicParams { frequency, num_members: count(n) });
+    Config {
+        probe_period: timing::GOSSIP_PROBE_PERIOD,
+        probe_rtt: timing::GOSSIP_PROBE_RTT,
+        num_indirect_probes: count(3),
+        max_transmissions: NonZeroU8::new(8).unwrap_or(NonZeroU8::MIN),
+        suspect_to_down_after: timing::GOSSIP_SUSPECT_TO_DOWN,
+        remove_down_after: Some(Duration::from_secs(24 * 3600)),
+        max_packet_size: count(1150),
+        notify_down_members: true,
+        periodic_announce: every(Duration::from_secs(10), 1),
+        periodic_announce_to_down_members: every(Duration::from_secs(2), 2),
+        periodic_gossip: every(Duration::from_millis(250), 2),
+    }
+}
+
+#[cfg(test)]
+mod tests;

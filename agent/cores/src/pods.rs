@@ -1,0 +1,4 @@
+//! What to do next with a pod of this node.
+
+pub mod fields;
+pub mod plan;

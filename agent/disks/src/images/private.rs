@@ -1,0 +1,72 @@
+//! Keeps the cluster's copy of an image that was pulled with a pull secret from the pods of other tenants.
+//!
+//! The image's record lists the namespaces that the registry has served it to. A namespace that enforces no Pod
+//! Security level is not checked, because its pods could read the image from the node's disk.
+
+use std::path::Path;
+use std::time::Duration;
+
+use agent_objects::objects::guards::pod_security::policy;
+use agent_objects::objects::image_records::{PULLED_BY, is_open_to};
+use agent_objects::objects::{Target, WriteOptions};
+use api::Object;
+use api::pod_security::Level;
+use api::typed::Image;
+use images::registry::{CONFIG_DIRECTORY, Credential, Registry};
+use raft_store::View;
+use tracing::debug;
+
+use super::{Images, parse_name};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Whether the namespace must first show that it could pull the image itself.
+pub fn needs_proof(view: &View, image: &Object, namespace: &str) -> bool {
+    !is_open_to(image, namespace) && policy(view, namespace).enforce.level >= Level::Baseline
+}
+
+impl Images {
+    /// Asks the image's registry for it with these credentials, and records the namespace if that succeeds.
+    pub async fn prove_access(
+        &self,
+        image: &Object,
+        namespace: &str,
+        credentials: &[Credential],
+    ) -> Result<(), String> {
+        let spec = Image::of(image).spec();
+        let name = parse_name(spec.reference()).map_err(|error| error.to_string())?;
+
+        let digest = if spec.index().is_empty() { spec.digest() } else { spec.index() };
+        let digest_reference = parse_name(&format!("{}/{}@{digest}", name.registry(), name.path()));
+        let digest_reference = digest_reference.map_err(|error| error.to_string())?;
+        let request = async {
+            Registry::new(&digest_reference, Path::new(CONFIG_DIRECTORY), credentials)?.digest().await
+        };
+        let response = tokio::time::timeout(TIMEOUT, request).await;
+        response
+            .map_err(|_| "the registry did not respond".to_string())?
+            .map_err(|error| error.to_string())?;
+
+        let add_namespace = |current: &Object| {
+            let mut current = current.clone();
+            let is_same = Image::of(&current).spec().digest() == spec.digest();
+            if is_same
+                && !is_open_to(&current, namespace)
+                && let Some(names) = current.annotation(PULLED_BY)
+            {
+                let names = format!("{names},{namespace}");
+                current.set_annotation(PULLED_BY, &names);
+            }
+
+            Ok(current)
+        };
+
+        // If this fails, the namespace's next pod asks the registry again.
+        let target = Target { kind: Image::KIND, namespace: "", name: image.name() };
+        if let Err(error) = self.objects.change(target, WriteOptions::default(), add_namespace).await {
+            debug!(image = image.name(), %error, "cannot record access to a private image");
+        }
+
+        Ok(())
+    }
+}

@@ -1,0 +1,72 @@
+//! Writes the status of Certificates and issuers.
+
+use agent_cluster::events::Subject;
+use agent_objects::objects::{Objects, Part, Target, WriteOptions};
+use api::Object;
+use api::certificates::issuer_kind;
+use api::typed::{AnyObject, Certificate};
+use ingress::acme::Failure;
+use ingress::signing::Validity;
+use serde_json::json;
+
+use super::leader::unix_seconds;
+
+#[derive(Clone, PartialEq)]
+pub enum State {
+    IssuerReady,
+    Issued(Validity),
+    Ordering,
+    Failed(String),
+}
+
+pub fn format_time(seconds: i64) -> String {
+    jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::MAX).to_string()
+}
+
+pub async fn write(
+    objects: &Objects,
+    owner: &Subject,
+    generation: i64,
+    state: &State,
+) -> Result<(), Failure> {
+    let (is_ready, reason, message) = match state {
+        State::IssuerReady => ("True", "IsReady", "The issuer can sign certificates"),
+        State::Issued(_) => ("True", "Ready", "The certificate is up to date"),
+        State::Ordering => ("False", "Issuing", "The certificate is being ordered"),
+        State::Failed(error) => ("False", "Failed", error.as_str()),
+    };
+
+    let with_status = |old: &Object| {
+        let unchanged_condition = AnyObject::of(old)
+            .status()
+            .conditions()
+            .find(|condition| condition.status().as_str() == is_ready);
+        let since = unchanged_condition.map_or_else(
+            || format_time(unix_seconds()),
+            |condition| condition.last_transition_time().as_str().into(),
+        );
+        let mut status = json!({"conditions": [{
+            "type": "Ready", "status": is_ready, "reason": reason, "message": message,
+            "lastTransitionTime": since, "observedGeneration": generation,
+        }]});
+
+        if let State::Issued(Validity { not_before, not_after, renews_at }) = state {
+            for (field, at) in
+                [("notBefore", not_before), ("notAfter", not_after), ("renewalTime", renews_at)]
+            {
+                status[field] = format_time(*at).into();
+            }
+        }
+
+        let mut new = old.clone();
+        AnyObject::edit(&mut new).status().set_json(status);
+        Ok(new)
+    };
+
+    let kind =
+        if owner.kind == Certificate::KIND.kind { Certificate::KIND } else { issuer_kind(&owner.kind) };
+    let target = Target { kind, namespace: &owner.namespace, name: &owner.name };
+    let options = WriteOptions { part: Part::Status, ..WriteOptions::default() };
+
+    Ok(objects.change(target, options, with_status).await.map(drop)?)
+}

@@ -1,0 +1,215 @@
+//! Derives the statuses of Gateway API objects from their plans, and writes them while this node is the leader.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use agent_cluster::clock;
+use agent_cluster::store::object_cache::Key;
+use agent_cluster::store::{Store, TransactionBuilder, read_unversioned};
+use agent_objects::objects::{Objects, WriteOptions, write_error};
+use api::errors::ApiError;
+use api::gateway::{CLASS, CLASS_REQUEST, CONTROLLER, Resource};
+use api::{definitions, duration, keys};
+use control::ingresses::ListeningNode;
+use ingress::gateway::status::{ListenerState, Status};
+use ingress::gateway::{ListenerId, ListenerPlan};
+use parking_lot::Mutex;
+use raft_store::{Epoch, View};
+use serde_json::json;
+use tokio::sync::Notify;
+use tracing::{debug, warn};
+
+use super::{Gateways, gateway_key, listener_key};
+
+/// The limits of one transaction, which a single larger object may exceed.
+const MAX_BATCH_OBJECTS: usize = 64;
+const MAX_BATCH_BYTES: usize = 512 << 10;
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// What a Gateway's status shows beyond its plan.
+pub struct Surroundings<'a> {
+    pub view: &'a View,
+    pub addresses: &'a [String],
+    pub nodes: &'a [ListeningNode],
+    /// By the keys of listeners.
+    pub certificate_errors: &'a BTreeMap<Key, String>,
+}
+
+impl Gateways {
+    pub fn has_any(&self) -> bool {
+        !self.plans.is_empty()
+    }
+
+    pub fn outdate_all_statuses(&mut self) {
+        self.outdated_statuses.extend(self.routes.keys().cloned());
+        self.outdate_shared_statuses();
+    }
+
+    /// Those of the classes and the Gateways.
+    pub fn outdate_shared_statuses(&mut self) {
+        let keys = self.classes.entries().map(|(key, _)| key).chain(self.specs.entries().map(|(key, _)| key));
+        self.outdated_statuses.extend(keys.cloned());
+    }
+
+    pub fn outdate_listener_status(&mut self, key: &Key) {
+        if let Some((plan, _)) = self.listeners.get(key) {
+            self.outdated_statuses.insert(gateway_key(&plan.identity.namespace, &plan.identity.name));
+        }
+    }
+
+    /// For a node that is not the leader. It starts from all statuses when it becomes the leader.
+    pub fn discard_outdated_statuses(&mut self) {
+        self.outdated_statuses.clear();
+    }
+
+    pub fn take_outdated_statuses(&mut self, surroundings: &Surroundings<'_>) -> Vec<(Key, Status)> {
+        let keys = std::mem::take(&mut self.outdated_statuses);
+        keys.into_iter()
+            .filter_map(|key| self.status(&key, surroundings).map(|status| (key, status)))
+            .collect()
+    }
+
+    /// `None` for a class or a Gateway of another controller.
+    fn status(&self, key: &Key, surroundings: &Surroundings<'_>) -> Option<Status> {
+        if let Some((plan, _)) = self.routes.get(key) {
+            return Some(Status::of_route(plan));
+        }
+
+        if let Some(class) = self.classes.get(key) {
+            return Some(Status::of_class(class));
+        }
+
+        if let Some(plan) = self.plans.get(key) {
+            let Surroundings { addresses, nodes, certificate_errors, .. } = surroundings;
+            let state_of = |listener: &ListenerPlan| {
+                let closed_node = nodes.iter().find(|node| !node.has_port(listener.spec.port));
+                ListenerState {
+                    attached_routes: self
+                        .attached_routes
+                        .get(&ListenerId::new(plan, listener))
+                        .copied()
+                        .unwrap_or(0),
+                    certificate_error: certificate_errors
+                        .get(&listener_key(key, listener))
+                        .map(String::as_str),
+                    node_without_port: closed_node.map(|node| node.name.as_str()),
+                }
+            };
+
+            return Some(Status::of_gateway(plan, addresses, state_of));
+        }
+
+        let gateway = self.specs.get(key)?;
+        let class = surroundings.view.get(keys::object(Resource::Class.kind(), "", CLASS).as_bytes());
+        let lacks_class = gateway.gateway_class_name == CLASS && class.is_none();
+        lacks_class.then(|| Status::of_gateway_without_class(&gateway.identity))
+    }
+}
+
+/// The statuses that wait to be written. A newer one replaces an older one of its object.
+#[derive(Default)]
+pub struct StatusQueue {
+    pending: Mutex<BTreeMap<Key, Status>>,
+    has_entries: Notify,
+}
+
+impl StatusQueue {
+    pub fn push(&self, statuses: Vec<(Key, Status)>) {
+        if !statuses.is_empty() {
+            self.pending.lock().extend(statuses);
+            self.has_entries.notify_one();
+        }
+    }
+
+    /// Takes statuses until a transaction is full. Skips those that are stored already.
+    fn next_batch(&self, view: &View) -> (Vec<(Key, Status)>, TransactionBuilder) {
+        let now = duration::rfc3339(clock::agreed());
+        let mut batch = Vec::new();
+        let mut plan = TransactionBuilder::new();
+        let mut bytes = 0;
+
+        while batch.len() < MAX_BATCH_OBJECTS && bytes < MAX_BATCH_BYTES {
+            let Some((key, status)) = self.pending.lock().pop_first() else { break };
+            let entry = view.get(&key);
+            let stored = entry.and_then(read_unversioned);
+            let Some(object) = stored.and_then(|stored| status.merged_into(&stored, &now)) else { continue };
+
+            let value = object.to_vec();
+            let key_text = String::from_utf8_lossy(&key);
+            bytes += value.len();
+            plan = plan.expect_unchanged(&key_text, entry).put(&key_text, value);
+            batch.push((key, status));
+        }
+
+        (batch, plan)
+    }
+
+    fn put_back(&self, batch: Vec<(Key, Status)>) {
+        let mut pending = self.pending.lock();
+        for (key, status) in batch {
+            pending.entry(key).or_insert(status);
+        }
+    }
+}
+
+/// Runs until the process ends.
+pub async fn write(store: Store, queue: Arc<StatusQueue>) {
+    loop {
+        let Some(epoch) = store.leadership().borrow().epoch else {
+            queue.pending.lock().clear();
+            queue.has_entries.notified().await;
+            continue;
+        };
+
+        let (batch, plan) = queue.next_batch(&store.view());
+        if batch.is_empty() {
+            queue.has_entries.notified().await;
+        } else if let Err(error) = store.transact(plan.build(), Some(epoch)).await {
+            debug!(%error, count = batch.len(), "cannot write the status of Gateways and routes");
+            queue.put_back(batch);
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Creates skein's GatewayClass whenever that is requested. Runs while this node is the leader.
+pub async fn create_class_on_request(objects: &Objects, epoch: Epoch) {
+    const CLASS_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+    let kind = Resource::Class.kind();
+    let definition = definitions::key(kind.group, kind.plural);
+    let mut changes = objects.store.subscribe().key(CLASS_REQUEST).key(&definition);
+
+    let served_kind = |view: &View| {
+        view.get(CLASS_REQUEST.as_bytes())?;
+        objects.catalog.resolve(view, kind.group, kind.version, kind.plural)
+    };
+
+    while let Ok(served) =
+        changes.wait_for(|view| served_kind(view).is_some()).await.map(|view| served_kind(&view))
+    {
+        if let Some(served) = served
+            && let Err(error) = create_class(objects, served, epoch).await
+        {
+            warn!(%error, "cannot create the GatewayClass {CLASS}");
+            tokio::time::sleep(CLASS_RETRY_DELAY).await;
+        }
+    }
+}
+
+async fn create_class(objects: &Objects, kind: &'static api::Kind, epoch: Epoch) -> Result<(), ApiError> {
+    let class = json!({
+        "apiVersion": kind.api_version(), "kind": kind.kind,
+        "metadata": {"name": CLASS}, "spec": {"controllerName": CONTROLLER},
+    });
+
+    match objects.create(kind, "", class.into(), WriteOptions::default()).await {
+        Ok(_) | Err(ApiError::AlreadyExists { .. }) => {}
+        Err(error) => return Err(error),
+    }
+
+    let transaction = TransactionBuilder::new().delete(CLASS_REQUEST).build();
+    objects.store.transact(transaction, Some(epoch)).await.map_err(write_error)?;
+    Ok(())
+}

@@ -1,0 +1,4 @@
+//! Programs a node's network, DNS and Ingress proxy from the cluster's objects.
+
+pub mod ingress;
+pub mod network;

@@ -1,0 +1,653 @@
+//! This node's networking. The driver in this file translates cluster objects into the desired state that
+//! `netfabric` applies to the kernel, on every change.
+//!
+//! That state covers the nodes, the local pods with their host ports, and the Services with their ready
+//! endpoints that this node can reach. The submodules compute parts of it, and run the tasks beside the driver:
+//! DNS, encryption, path probes, and ARP or routes for load balancer addresses.
+
+pub mod dns;
+pub mod draining;
+pub mod encryption;
+pub mod fixed;
+mod health_checks;
+mod holding;
+pub mod ingress_state;
+pub mod networks;
+pub mod paths;
+mod platform;
+pub mod policies;
+mod replication;
+pub mod resolv_conf;
+mod routed;
+pub(crate) mod services;
+mod stable_addresses;
+pub mod substitute;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use agent_cluster::clock::spawn;
+use agent_cluster::config::PublishAddresses;
+use agent_cluster::identity::roster::{self, Member, Roster, read_members};
+use agent_cluster::store::object_cache::ObjectCache;
+use agent_cluster::store::{PrefixChanges, Store, Subscription};
+use api::network::{ClusterNetwork, node_address};
+use api::typed::{EndpointSlice, NetworkPolicy, Node, PersistentVolume, Pod, Service};
+use netfabric::{
+    ChecksumOffload, Condition, Desired, DnsAddresses, Fabric, Failure, HostPort, Interface, Ipv4Net,
+    LocalNode, LocalPod, Network, NetworkOptions, Peer, PeerNetwork, Protocol, Reason, Subject,
+};
+use raft_store::{NodeId, Revision, View};
+use runtime::spec::{PodSpec, PortProtocol};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tracing::{debug, warn};
+
+use control::health::Health;
+use services::{Excluded, Services};
+use stable_addresses::backends::Backends;
+
+/// The address of the host name on Debian and Ubuntu. No interface has it.
+const HOST_NAME_LOOPBACK: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
+
+/// The prefix of the UIDs of build steps. They are not pods, and no policy selects them.
+pub const BUILD_STEP_PREFIX: &str = "build-";
+
+/// One of a local pod's addresses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Lease {
+    pub address: Ipv4Addr,
+    pub interface: Interface,
+}
+
+/// Attaching a pod failed.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum FabricError {
+    #[error("the network could not be attached: {0}")]
+    Attach(Reason),
+    #[error("the network driver has stopped")]
+    Stopped,
+}
+
+enum Command {
+    Attach(String, Vec<LocalPod>, oneshot::Sender<Result<(), FabricError>>),
+    Detach(String, oneshot::Sender<()>),
+    Check(oneshot::Sender<Vec<String>>),
+}
+
+/// Handle on the driver. Cheap to clone.
+#[derive(Clone)]
+pub struct FabricHandle {
+    commands: mpsc::UnboundedSender<Command>,
+    /// Network problems to report, such as a foreign firewall that drops pod traffic.
+    pub conditions: watch::Receiver<Vec<Condition>>,
+    /// The addresses that serve NodePorts and host ports. Empty until the first pass.
+    pub published_addresses: watch::Receiver<BTreeSet<Ipv4Addr>>,
+    /// The newest revision that this node's rules are known to reflect.
+    applied: watch::Receiver<Revision>,
+    /// The same for its DNS records.
+    pub(crate) dns_revision: watch::Sender<Revision>,
+    /// Makes the driver read the newest view, even if none of its keys has changed.
+    refresh: Arc<Notify>,
+    store: Store,
+}
+
+impl FabricHandle {
+    /// Waits until this node's rules reflect the revision. False if the driver has stopped.
+    pub async fn applied(&self, revision: Revision) -> bool {
+        let mut views = self.store.views();
+        let mut applied = self.applied.clone();
+        let _ = views.wait_for(|view| view.revision() >= revision).await;
+        self.refresh.notify_one();
+        applied.wait_for(|applied| *applied >= revision).await.is_ok()
+    }
+
+    /// Waits until this node's DNS records reflect the revision, which must be that of a pod.
+    pub async fn wait_for_dns(&self, revision: Revision) {
+        let _ = self.dns_revision.subscribe().wait_for(|applied| *applied >= revision).await;
+    }
+
+    /// Attaches a pod with one interface; returns when its network works.
+    pub async fn attach(&self, pod: LocalPod) -> Result<(), FabricError> {
+        self.attach_all(&pod.uid.0.clone(), vec![pod]).await
+    }
+
+    /// Gives a pod exactly these interfaces. Those that it already has are not disturbed.
+    pub async fn attach_all(&self, uid: &str, interfaces: Vec<LocalPod>) -> Result<(), FabricError> {
+        let (reply, response) = oneshot::channel();
+        self.commands
+            .send(Command::Attach(uid.into(), interfaces, reply))
+            .map_err(|_| FabricError::Stopped)?;
+        response.await.map_err(|_| FabricError::Stopped)?
+    }
+
+    /// Describes how the kernel differs from the desired state.
+    pub async fn check(&self) -> Vec<String> {
+        let (reply, response) = oneshot::channel();
+        let _ = self.commands.send(Command::Check(reply));
+        response.await.unwrap_or_else(|_| vec![FabricError::Stopped.to_string()])
+    }
+
+    pub async fn detach(&self, uid: &str) {
+        let (reply, response) = oneshot::channel();
+        if self.commands.send(Command::Detach(uid.into(), reply)).is_ok() {
+            let _ = response.await;
+        }
+    }
+}
+
+/// What stays the same while the agent runs.
+#[derive(Clone)]
+pub struct Settings {
+    pub network: ClusterNetwork,
+    /// This node's address on its interface. Behind NAT, it differs from the one on the member list.
+    pub local_address: IpAddr,
+    pub publish_addresses: PublishAddresses,
+    pub checksum_offload: ChecksumOffload,
+    pub registry_port: u16,
+}
+
+/// The driver's inputs.
+pub struct Sources {
+    pub me: Member,
+    pub settings: Settings,
+    pub roster: Roster,
+    pub store: Store,
+    pub avoided_nodes: watch::Receiver<BTreeSet<NodeId>>,
+    pub is_removed: watch::Receiver<bool>,
+    pub tunnels: encryption::Tunnels,
+    /// Pods that an earlier agent attached.
+    pub pods: Vec<LocalPod>,
+}
+
+/// Starts the driver.
+pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
+    let (commands, receiver) = mpsc::unbounded_channel();
+    let (conditions, conditions_receiver) = watch::channel(Vec::new());
+    let (published, published_receiver) = watch::channel(BTreeSet::new());
+    let (applied, applied_receiver) = watch::channel(Revision(0));
+
+    let mut pods: BTreeMap<String, Vec<LocalPod>> = BTreeMap::new();
+    for pod in sources.pods.iter() {
+        pods.entry(pod.uid.0.clone()).or_default().push(pod.clone());
+    }
+
+    let store = sources.store.clone();
+    let refresh = Arc::new(Notify::new());
+
+    let kinds = [Node::KIND, Service::KIND, EndpointSlice::KIND, NetworkPolicy::KIND, Pod::KIND];
+    let changes = store
+        .subscribe()
+        .prefix(roster::MEMBER_PREFIX)
+        .prefix(fixed::CLAIMS_PREFIX)
+        .prefix(stable_addresses::PREFIX)
+        .prefix(agent_members::members::encryption::REPORT_PREFIX)
+        .kinds(&kinds)
+        .kinds(&[api::typed::IngressClass::KIND, PersistentVolume::KIND])
+        .kinds(&networks::Networks::KINDS);
+
+    let state = NetworkState::new(sources.settings.clone());
+    let failures = Vec::new();
+    let (held_sender, held_addresses) = watch::channel(None);
+    let (routed_sender, routed_holdings) = watch::channel(routed::Holding::default());
+    let (covered_routed_addresses, covered_receiver) = watch::channel(None);
+    spawn(holding::run(sources.store.clone(), sources.me.name.clone(), held_sender, routed_sender));
+    spawn(routed::run(routed_holdings, covered_receiver));
+    spawn(fixed::release_unused(store.clone(), sources.me.node_id()));
+    spawn(stable_addresses::allocation::run(store.clone(), sources.me.node_id()));
+    spawn(health_checks::run(
+        store.clone(),
+        sources.me.name.clone(),
+        published_receiver.clone(),
+        sources.is_removed.clone(),
+    ));
+
+    let driver = Driver {
+        fabric,
+        sources,
+        held_addresses,
+        covered_routed_addresses,
+        changes,
+        state,
+        pods,
+        conditions,
+        published,
+        applied,
+        failures,
+    };
+    spawn(driver.run(receiver, refresh.clone()));
+
+    let dns_revision = watch::Sender::new(Revision(0));
+    FabricHandle {
+        commands,
+        conditions: conditions_receiver,
+        published_addresses: published_receiver,
+        applied: applied_receiver,
+        dns_revision,
+        refresh,
+        store,
+    }
+}
+
+struct Driver {
+    fabric: Fabric,
+    sources: Sources,
+    changes: Subscription,
+    state: NetworkState,
+    /// The load balancer addresses that this node holds, once they are known.
+    held_addresses: watch::Receiver<Option<holding::Held>>,
+    /// Those of routed pools that the rules cover, once the rules have been written.
+    covered_routed_addresses: watch::Sender<Option<holding::Addresses>>,
+    pods: BTreeMap<String, Vec<LocalPod>>,
+    conditions: watch::Sender<Vec<Condition>>,
+    published: watch::Sender<BTreeSet<Ipv4Addr>>,
+    applied: watch::Sender<Revision>,
+    /// The failures of the last pass, which have been logged.
+    failures: Vec<Failure>,
+}
+
+/// Interval between full passes, which run even if nothing has changed.
+const FULL_PASS_INTERVAL: Duration = Duration::from_secs(30);
+/// A full pass reads every Service back from the kernel, so this many of them add one interval.
+const SERVICES_PER_INTERVAL: usize = 1_000;
+/// The interval while a condition is reported, so that a fix is noticed soon.
+const BLOCKED_FULL_PASS_INTERVAL: Duration = Duration::from_secs(5);
+
+impl Driver {
+    async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>, refresh: Arc<Notify>) {
+        // The kernel may hold a previous agent's configuration, which a stale or empty state must not replace.
+        let _ = self.held_addresses.wait_for(Option::is_some).await;
+        self.sources.tunnels.wait_until_known().await;
+        self.read_view();
+
+        let desired = self.desired();
+        self.reconcile(desired, true).await;
+
+        let mut last_desired = None;
+        let mut full_pass = tokio::time::interval(FULL_PASS_INTERVAL);
+        loop {
+            let mut batch = Vec::new();
+            let mut is_full_pass = false;
+            let mut has_drifted = false;
+            let mut has_store_changed = false;
+            tokio::select! {
+                command = commands.recv() => match command {
+                    Some(command) => batch.push(command),
+                    None => return,
+                },
+                changed = self.changes.changed() => match changed {
+                    Ok(()) => has_store_changed = true,
+                    Err(_) => return,
+                },
+                () = refresh.notified() => has_store_changed = true,
+                changed = self.sources.avoided_nodes.changed() => if changed.is_err() { return },
+                changed = self.sources.is_removed.changed() => if changed.is_err() { return },
+                changed = self.held_addresses.changed() => if changed.is_err() { return },
+                () = self.sources.tunnels.changed() => {}
+                () = self.fabric.wait_for_drift() => has_drifted = true,
+                _ = full_pass.tick() => is_full_pass = true,
+            }
+
+            // Batch the queued commands. The view is read afterwards, so that no pod is attached with a state older than itself.
+            while let Ok(command) = commands.try_recv() {
+                batch.push(command);
+            }
+
+            // Most changes in the store do not affect the network.
+            if !self.read_view() && has_store_changed && batch.is_empty() {
+                self.publish_applied();
+                continue;
+            }
+
+            let mut attach_replies = Vec::new();
+            let mut detach_replies = Vec::new();
+            let mut check_replies = Vec::new();
+            for command in batch {
+                match command {
+                    Command::Attach(uid, interfaces, reply) => {
+                        self.pods.insert(uid.clone(), interfaces);
+                        attach_replies.push((uid, reply));
+                    }
+                    Command::Detach(uid, reply) => {
+                        self.pods.remove(&uid);
+                        detach_replies.push(reply);
+                    }
+                    Command::Check(reply) => check_replies.push(reply),
+                }
+            }
+
+            // Skip the kernel if the desired state is the same and no caller waits for a change.
+            let desired = self.desired();
+            let is_forced =
+                is_full_pass || has_drifted || !attach_replies.is_empty() || !detach_replies.is_empty();
+            if !is_forced && last_desired.as_ref() == Some(&desired) {
+                self.publish_applied();
+                self.respond_to_checks(check_replies, &desired).await;
+                continue;
+            }
+
+            let failures = self.reconcile(desired.clone(), is_full_pass).await;
+            if is_full_pass && !self.conditions.borrow().is_empty() {
+                full_pass.reset_after(BLOCKED_FULL_PASS_INTERVAL);
+            } else if is_full_pass {
+                full_pass.reset_after(
+                    FULL_PASS_INTERVAL * (1 + desired.services.count() / SERVICES_PER_INTERVAL) as u32,
+                );
+            }
+
+            self.respond_to_checks(check_replies, &desired).await;
+            last_desired = Some(desired);
+
+            for (uid, reply) in attach_replies {
+                let failure = failures.get(&uid).cloned();
+                let _ = reply.send(failure.map_or(Ok(()), |reason| Err(FabricError::Attach(reason))));
+            }
+
+            for reply in detach_replies {
+                let _ = reply.send(());
+            }
+        }
+    }
+
+    async fn respond_to_checks(
+        &mut self,
+        replies: Vec<oneshot::Sender<Vec<String>>>,
+        desired: &Arc<Desired>,
+    ) {
+        for reply in replies {
+            let _ = reply.send(self.fabric.check(desired.clone()).await);
+        }
+    }
+
+    /// Returns the failures by pod. The fabric schedules the retries.
+    async fn reconcile(&mut self, desired: Arc<Desired>, is_full_pass: bool) -> BTreeMap<String, Reason> {
+        let report = if is_full_pass {
+            self.fabric.reconcile_full(desired).await
+        } else {
+            self.fabric.reconcile(desired).await
+        };
+
+        debug!(changes = report.changes, failures = report.failures.len(), "network reconciled");
+        let conditions = report.all_conditions();
+        self.conditions
+            .send_if_modified(|current| std::mem::replace(current, conditions.clone()) != conditions);
+
+        if !report.node_port_addresses.is_empty() && *self.published.borrow() != report.node_port_addresses {
+            self.published.send_replace(report.node_port_addresses.clone());
+        }
+
+        for failure in new_failures(&self.failures, &report.failures) {
+            warn!(?failure, "part of the network could not be configured");
+        }
+
+        let mut by_pod = BTreeMap::new();
+        for failure in &report.failures {
+            if let Subject::Pod(uid) = &failure.subject {
+                by_pod.insert(uid.0.clone(), failure.reason.clone());
+            }
+        }
+
+        if let Some(reason) = report.rules_failure() {
+            for uid in self.pods.keys() {
+                by_pod.entry(uid.clone()).or_insert_with(|| reason.clone());
+            }
+        }
+
+        self.failures = report.failures;
+        self.publish_applied();
+        by_pod
+    }
+
+    /// Publishes the revision that the rules reflect, unless they could not be changed.
+    fn publish_applied(&self) {
+        self.sources.tunnels.record_outcome(&self.failures);
+        if self.failures.iter().any(|failure| failure.subject == Subject::Rules) {
+            return;
+        }
+
+        self.applied.send_replace(self.state.revision);
+
+        let covered = if *self.sources.is_removed.borrow() {
+            holding::Addresses::new()
+        } else {
+            self.state.services.held_addresses().routed.clone()
+        };
+        if self.covered_routed_addresses.borrow().as_ref() != Some(&covered) {
+            self.covered_routed_addresses.send_replace(Some(covered));
+        }
+    }
+
+    /// Reads the newest view. Returns whether the network's state has changed.
+    fn read_view(&mut self) -> bool {
+        let view = self.changes.view();
+        // Not `||`: both must advance.
+        self.state.follow(&view) | self.sources.tunnels.follow(&view)
+    }
+
+    fn desired(&mut self) -> Arc<Desired> {
+        let suspects = self.sources.avoided_nodes.borrow_and_update().clone();
+        let pods = self.pods.values().flatten().cloned().collect();
+        self.state
+            .services
+            .set_held_addresses(self.held_addresses.borrow_and_update().clone().unwrap_or_default());
+
+        let mut desired = self.state.desired(&self.sources.me, &self.sources.roster, &suspects, pods);
+        desired.encryption = self.sources.tunnels.desired(&self.state.members, &self.sources.roster);
+
+        if *self.sources.is_removed.borrow_and_update() {
+            let private_ports = desired.services.private_ports().clone();
+            desired.services = Default::default();
+            desired.services.set_private_ports(private_ports);
+            desired.services.set_dns_port(dns::LISTEN_PORT);
+        }
+
+        Arc::new(desired)
+    }
+}
+
+/// The failures that the previous pass did not have. A host port conflict recurs in every pass.
+fn new_failures<'a>(previous: &'a [Failure], current: &'a [Failure]) -> impl Iterator<Item = &'a Failure> {
+    current.iter().filter(|failure| !previous.contains(failure))
+}
+
+/// The network's state in the store, updated from view to view. The mapping is pure.
+struct NetworkState {
+    settings: Settings,
+    revision: Revision,
+    key_changes: PrefixChanges,
+    members: Vec<Member>,
+    fixed_addresses: BTreeMap<Ipv4Addr, String>,
+    /// The unhealthy nodes.
+    unhealthy_nodes: ObjectCache<(String, Health)>,
+    services: Services,
+    backends: Backends,
+    policies: policies::Policies,
+    replication_links: replication::Links,
+    platform_pods: platform::PlatformPods,
+}
+
+impl NetworkState {
+    fn new(settings: Settings) -> NetworkState {
+        NetworkState {
+            revision: Revision(0),
+            key_changes: PrefixChanges::watching([roster::MEMBER_PREFIX, fixed::CLAIMS_PREFIX]),
+            fixed_addresses: BTreeMap::new(),
+            members: Vec::new(),
+            unhealthy_nodes: ObjectCache::of(Node::KIND, |node| {
+                Some((node.name().to_string(), Health::of(node)))
+                    .filter(|(_, health)| *health != Health::Healthy)
+            }),
+            services: Services::new(&settings.network),
+            backends: Backends::new(),
+            policies: Default::default(),
+            replication_links: replication::Links::new(),
+            platform_pods: platform::PlatformPods::new(),
+            settings,
+        }
+    }
+
+    /// Advances to this view. Returns whether the network's state has changed.
+    fn follow(&mut self, view: &View) -> bool {
+        self.revision = view.revision();
+        let mut has_changed = self.key_changes.poll_changed(view);
+        if has_changed {
+            self.members = read_members(view);
+            self.fixed_addresses = fixed::claimed_addresses(view);
+        }
+
+        self.unhealthy_nodes.advance_to(view, |_, _, _| has_changed = true);
+        has_changed |= self.backends.follow(view);
+        has_changed |= self.policies.follow(view);
+        has_changed |= self.replication_links.follow(view);
+        has_changed |= self.platform_pods.follow(view);
+        self.services.follow(view) || has_changed || self.members.is_empty()
+    }
+
+    fn desired(
+        &mut self,
+        me: &Member,
+        roster: &Roster,
+        suspects: &BTreeSet<NodeId>,
+        pods: Vec<LocalPod>,
+    ) -> Desired {
+        let members = if self.members.is_empty() { roster.all() } else { self.members.clone() };
+        let nodes_that_are = |wanted_health: Health| {
+            let nodes = self.unhealthy_nodes.values().filter(move |(_, health)| *health == wanted_health);
+            nodes.map(|(name, _)| name.clone())
+        };
+        let suspected_members = members.iter().filter(|member| suspects.contains(&member.node_id()));
+
+        let excluded = Excluded {
+            suspected: suspected_members
+                .map(|member| member.name.clone())
+                .chain(nodes_that_are(Health::AgentDown))
+                .chain(nodes_that_are(Health::Stale))
+                .collect(),
+            dead: nodes_that_are(Health::Dead).collect(),
+        };
+
+        if let (IpAddr::V4(listed_address), IpAddr::V4(own_address)) =
+            (me.address.ip(), self.settings.local_address)
+        {
+            self.services.own_address = Some((listed_address, own_address));
+        }
+
+        self.services.set_excluded(excluded.clone());
+        let mut services = self.services.desired(&me.name);
+
+        let overlay_address = |name: &str| {
+            let member = members.iter().find(|member| member.name == name)?;
+            self.settings.network.default_network().block(member.block).map(node_address)
+        };
+        services.set_private_ports(self.replication_links.private_ports(&me.name, overlay_address));
+        services.set_registry_port(self.settings.registry_port);
+        services.set_dns_port(dns::LISTEN_PORT);
+        services.set_platform_pods(self.platform_pods.addresses(&pods));
+        services.set_stable_addresses(self.backends.desired(&self.services.networks, &excluded));
+
+        let networks = &self.services.networks;
+        let peer = |member: &Member| Peer {
+            name: member.name.as_str().into(),
+            underlay: member.address.ip(),
+            networks: networks.all().filter_map(|network| peer_network(network, member)).collect(),
+            serves_dns: !excluded.suspected.contains(&member.name) && !excluded.dead.contains(&member.name),
+        };
+
+        let local_networks = networks.all().filter_map(|network| {
+            let PeerNetwork { id, block, overlay } = peer_network(network, me)?;
+            let fixed_addresses = self.fixed_addresses.range(network.cidr.address()..=network.cidr.last());
+            let fixed_addresses =
+                fixed_addresses.map(|(address, node)| (*address, node.as_str().into())).collect();
+            Some(Network {
+                id,
+                name: network.name.clone(),
+                cidr: network.cidr,
+                vni: network.vni,
+                block,
+                overlay,
+                options: NetworkOptions {
+                    is_internal: network.is_internal,
+                    gateway: network.gateway,
+                    fixed: fixed_addresses,
+                },
+            })
+        });
+
+        let dead_members = members.iter().filter(|member| excluded.dead.contains(&member.name));
+        let Settings { network, local_address, publish_addresses, checksum_offload, .. } = &self.settings;
+        let (node_port_addresses, node_port_ranges) = published(publish_addresses, *local_address);
+        let [local_dns, fallback_dns] = network.dns_addresses();
+
+        Desired {
+            node: LocalNode { name: me.name.as_str().into(), underlay: *local_address },
+            networks: local_networks.collect(),
+            peers: members.iter().filter(|member| member.id != me.id).map(peer).collect(),
+            filters: self.policies.filters(&pods, local_dns),
+            pods,
+            service_cidr: network.service_cidr,
+            allowed_sources: networks.allowed_sources(),
+            node_port_addresses,
+            node_port_ranges,
+            vxlan_port: network.vxlan_port,
+            encryption: Default::default(),
+            checksum_offload: *checksum_offload,
+            dead_blocks: dead_members
+                .flat_map(|member| networks.all().filter_map(|network| network.block(member.block)))
+                .collect(),
+            dns: Some(DnsAddresses { local: local_dns, fallback: fallback_dns }),
+            services,
+        }
+    }
+}
+
+/// The fixed addresses and the ranges that serve NodePorts and host ports.
+fn published(setting: &PublishAddresses, primary: IpAddr) -> (BTreeSet<Ipv4Addr>, Vec<Ipv4Net>) {
+    let (address, ranges) = match (setting, primary) {
+        (PublishAddresses::All, _) => (Some(HOST_NAME_LOOPBACK), vec![PublishAddresses::ANY]),
+        (PublishAddresses::Primary, IpAddr::V4(primary)) => (Some(primary), Vec::new()),
+        (PublishAddresses::Primary, IpAddr::V6(_)) => (None, Vec::new()),
+        (PublishAddresses::Ranges(ranges), _) => (None, ranges.clone()),
+    };
+
+    (address.into_iter().chain([Ipv4Addr::LOCALHOST]).collect(), ranges)
+}
+
+/// A member's part of a network.
+fn peer_network(network: &api::network::Network, member: &Member) -> Option<PeerNetwork> {
+    let block = network.block(member.block)?;
+    Some(PeerNetwork { id: networks::id(network), block, overlay: node_address(block) })
+}
+
+/// A local pod's interfaces. Its host ports lead to the first.
+pub fn local_pods(spec: &PodSpec, leases: &[Lease], netns: &Path) -> Vec<LocalPod> {
+    let interfaces = leases.iter().enumerate().map(|(index, Lease { address, interface })| {
+        let pod = local_pod(spec, *address, netns.into());
+        LocalPod {
+            interface: *interface,
+            host_ports: if index == 0 { pod.host_ports } else { Vec::new() },
+            ..pod
+        }
+    });
+
+    interfaces.collect()
+}
+
+/// A local pod with one interface, as its sandbox was created.
+pub fn local_pod(spec: &PodSpec, address: Ipv4Addr, netns: PathBuf) -> LocalPod {
+    let host_ports = spec.port_mappings.iter().map(|mapping| HostPort {
+        protocol: match mapping.protocol {
+            PortProtocol::Tcp => Protocol::Tcp,
+            PortProtocol::Udp => Protocol::Udp,
+        },
+        port: mapping.host_port,
+        target: mapping.container_port,
+        address: mapping.host_address,
+    });
+
+    let host_ports = host_ports.collect();
+    LocalPod { uid: spec.uid.as_str().into(), address, netns, host_ports, interface: Interface::default() }
+}

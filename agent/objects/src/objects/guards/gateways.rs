@@ -1,0 +1,101 @@
+//! Keeps a user's Gateways and routes from taking another namespace's hosts, and from opening ports on the nodes.
+
+use std::collections::BTreeSet;
+
+use agent_cluster::store::TransactionBuilder;
+use api::Kind;
+use api::errors::ApiError;
+use api::gateway::{Gateway, Resource, Route};
+use control::features;
+use control::ingress_hosts::{GatewayObjects, Host, LOCK, RequestedHosts};
+
+use super::WriteAttempt;
+use super::ingresses::check_new_hosts;
+use crate::access::{Attributes, Caller};
+use crate::objects::gateway::changes_spec;
+
+pub(super) fn check(
+    caller: &Caller,
+    write: WriteAttempt<'_>,
+    plan: TransactionBuilder,
+) -> Result<TransactionBuilder, ApiError> {
+    let view = write.view;
+    let Some(resource) = Resource::of(write.kind) else { return Ok(plan) };
+    if view.version() < features::GATEWAY_API || !changes_spec(write.old, write.new) {
+        return Ok(plan);
+    }
+
+    match resource {
+        Resource::Gateway => check_gateway(caller, write)?,
+        Resource::HttpRoute | Resource::GrpcRoute => check_route(caller, write, resource)?,
+        Resource::Class | Resource::Grant => return Ok(plan),
+    }
+
+    // The kind's rules have already added the write of the lock.
+    Ok(plan.expect_unchanged(LOCK, view.get(LOCK.as_bytes())))
+}
+
+fn may_update(caller: &Caller, kind: &Kind, namespace: &str) -> bool {
+    caller.may(&Attributes::kind("update", kind).named(namespace, ""))
+}
+
+/// The hosts that the write adds, or that become served through it.
+fn new_hosts(old: Option<RequestedHosts>, new: RequestedHosts) -> BTreeSet<Host> {
+    let old = old.unwrap_or_default();
+    &(&new.listed - &old.listed) | &(&new.served - &old.served)
+}
+
+fn check_gateway(caller: &Caller, write: WriteAttempt<'_>) -> Result<(), ApiError> {
+    let Some(new) = Gateway::of(write.new) else { return Ok(()) };
+    let old = write.old.and_then(Gateway::of);
+    let objects = GatewayObjects::read(write.view);
+
+    // A class that does not exist yet may turn out to be skein's.
+    let extra_ports = |gateway: &Gateway| -> BTreeSet<u16> {
+        if objects.is_foreign(gateway) { BTreeSet::new() } else { gateway.extra_ports().collect() }
+    };
+    let old_ports = old.as_ref().map(extra_ports).unwrap_or_default();
+    if let Some(port) = extra_ports(&new).difference(&old_ports).next() {
+        return Err(write.denied(format!(
+            "port {port} would be opened on every node: use port 80 or 443, or ask an administrator to add this listener"
+        )));
+    }
+
+    let hosts = new_hosts(old.map(|old| objects.hosts_of_gateway(&old)), objects.hosts_of_gateway(&new));
+    if hosts.contains(&Host::All) && !may_update(caller, write.kind, "") {
+        return Err(write.denied(
+            "a listener without a hostname would also get requests for the hosts of other namespaces: specify a \
+             hostname, or ask an administrator to create this Gateway"
+                .into(),
+        ));
+    }
+
+    check_new_hosts(caller, write, hosts, &objects)
+}
+
+fn check_route(caller: &Caller, write: WriteAttempt<'_>, resource: Resource) -> Result<(), ApiError> {
+    let Some(new) = Route::of(resource, write.new) else { return Ok(()) };
+    let old = write.old.and_then(|old| Route::of(resource, old));
+
+    // Without hostnames, it gets every host that its listeners have now or later.
+    if new.hostnames.is_empty() {
+        let old_parents = old.iter().filter(|old| old.hostnames.is_empty()).flat_map(|old| &old.parents);
+        let old_parents: Vec<_> = old_parents.collect();
+
+        for parent in new.parents.iter().filter(|parent| !old_parents.contains(parent)) {
+            let namespace = parent.namespace(&new);
+            if namespace != new.identity.namespace && !may_update(caller, Resource::Gateway.kind(), namespace)
+            {
+                return Err(write.denied(format!(
+                    "a route without hostnames would get the requests for all hosts of Gateway {namespace}/{}: \
+                     list its hostnames, or ask an administrator to create it",
+                    parent.name
+                )));
+            }
+        }
+    }
+
+    let objects = GatewayObjects::read(write.view);
+    let hosts = new_hosts(old.map(|old| objects.hosts_of_route(&old)), objects.hosts_of_route(&new));
+    check_new_hosts(caller, write, hosts, &objects)
+}

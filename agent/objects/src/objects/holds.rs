@@ -1,0 +1,55 @@
+//! Holds: a copy of the record of every image that a container is pinned to, stored under the image's digest.
+//!
+//! A hold is written in the transaction that creates the container, so a later change to the image's tag
+//! cannot lose the image. `node/disks/pinned.rs` manages holds from then on.
+
+use agent_cluster::store::{TransactionBuilder, read_unversioned};
+use api::kinds::Kind;
+use api::typed::{Image, Pod};
+use api::{Object, containers, keys};
+use raft_store::View;
+
+/// The prefix of holds; the manifest digest follows.
+pub const PREFIX: &str = "image-holds/";
+
+pub fn key(digest: &str) -> String {
+    format!("{PREFIX}{digest}")
+}
+
+/// The image records that are held.
+pub fn held_records(view: &View) -> impl Iterator<Item = Object> {
+    view.prefix(PREFIX.as_bytes(), None).filter_map(read_unversioned)
+}
+
+/// The objects of a kind whose stored form contains `text`. The others are not decoded.
+fn objects_mentioning(view: &View, kind: &Kind, text: &str) -> Vec<Object> {
+    let prefix = keys::prefix(kind, None);
+    let entries = view.prefix(prefix.as_bytes(), None);
+    let entries = entries
+        .filter(|entry| str::from_utf8(entry.value()).is_ok_and(|stored_text| stored_text.contains(text)));
+    entries.filter_map(read_unversioned).collect()
+}
+
+/// The pods of all namespaces that are containers.
+pub fn container_pods(view: &View) -> Vec<Object> {
+    let mut pods = objects_mentioning(view, Pod::KIND, containers::CONTAINER);
+    pods.retain(|pod| pod.annotation_is_true(containers::CONTAINER));
+    pods
+}
+
+/// The record of the image with this manifest digest, under any name; its hold if no name is left.
+pub fn record(view: &View, digest: &str) -> Option<Object> {
+    let named_record = objects_mentioning(view, Image::KIND, digest).into_iter().find(|image| {
+        let spec = Image::of(image).spec();
+        spec.digest() == digest || spec.platforms().any(|platform| platform.digest() == digest)
+    });
+    named_record.or_else(|| read_unversioned(view.get(key(digest).as_bytes())?))
+}
+
+/// Holds the image of a new container. An existing hold is written again, which makes a concurrent release fail.
+pub fn hold_image(pod: &Object, view: &View) -> TransactionBuilder {
+    match containers::image(pod).and_then(|digest| record(view, digest)) {
+        Some(image) => TransactionBuilder::new().put(&key(Image::of(&image).spec().digest()), image.to_vec()),
+        None => TransactionBuilder::new(),
+    }
+}

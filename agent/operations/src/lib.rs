@@ -1,0 +1,8 @@
+//! The Node's status, the controllers' driver, notifications, checks, metrics and drills.
+
+pub mod controllers;
+pub mod doctor;
+pub mod drills;
+pub mod monitor;
+pub mod node;
+pub mod notifications;

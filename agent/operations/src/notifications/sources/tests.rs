@@ -1,0 +1,229 @@
+//! Observes objects that the product's own functions and controllers have written.
+
+use agent_cluster::store::TransactionBuilder;
+use agent_cluster::testing::Bed;
+use agent_storage::backups::settings::DEFAULT_SCHEDULE;
+use api::replication::{PROVISIONER, ReplicaState};
+use api::skein_v1::BackupRun;
+use control::health::{with_health, with_verdict};
+use serde_json::json;
+
+use super::*;
+
+const DAY_S: i64 = 86_400;
+const START_S: i64 = 1_800_000_000;
+
+struct Fixture {
+    bed: Bed,
+    sources: Sources,
+    now: Timestamp,
+}
+
+impl Fixture {
+    fn new() -> Fixture {
+        Fixture { bed: Bed::new(&["a", "b"]), sources: Sources::new(), now: time(START_S) }
+    }
+
+    /// The observations of one alert name: each reason, with `?` if it is tentative. Only `?` means undecided.
+    fn state(&mut self, name: AlertName) -> String {
+        let view = self.bed.view();
+        self.sources.advance_to(&view);
+
+        let observations = self.sources.observe(&view, self.now);
+        let matching = observations.into_iter().filter(|(id, _)| id.name == name);
+        let word = |(_, observation): Entry| match observation {
+            Observation::Problem(alert) => alert.reason,
+            Observation::Tentative(alert) => format!("{}?", alert.reason),
+            Observation::Undecided => "?".into(),
+        };
+
+        matching.map(word).collect()
+    }
+
+    fn set_health(&mut self, name: &str, health: Health) {
+        let now = self.now;
+        self.bed.change("Node", name, |node| *node = with_health(node, health, now));
+    }
+
+    fn set_verdict(&mut self, name: &str, verdict: Option<Cause>) {
+        let now = self.now;
+        self.bed.change("Node", name, |node| *node = with_verdict(node, verdict, now));
+    }
+
+    fn set_record(&mut self, record: &Record) {
+        self.bed.change("PersistentVolume", "pv", |volume| control::replication::write(volume, record));
+    }
+
+    fn put(&mut self, key: &str, value: impl serde::Serialize) {
+        self.bed.commit(TransactionBuilder::new().put(key, json!(value).to_string()).build());
+    }
+
+    fn end_backup(&mut self, result: BackupResult) {
+        let run = BackupRun {
+            id: "x".into(),
+            started: self.now,
+            ended: self.now,
+            result,
+            problems: Vec::new(),
+            warnings: Vec::new(),
+        };
+        let history = History::from_view(&self.bed.view()).after_run(run, false);
+        self.put(HISTORY_KEY, history);
+    }
+
+    /// Replaces the Secret's certificate with one that is valid from now.
+    fn issue(&mut self, days: u64) {
+        let request = pki::signing_request(&pki::new_key().unwrap()).unwrap();
+        let lifetime = std::time::Duration::from_secs(days * DAY_S.unsigned_abs());
+        let authority = pki::Authority::create("test").unwrap();
+        let pem = authority.sign_member(&request, "a", &[], self.now, lifetime).unwrap();
+
+        let data = json!({"tls.crt": STANDARD.encode(pem), "tls.key": ""});
+        self.bed
+            .create("Secret", json!({"metadata": {"name": "tls"}, "type": TLS_SECRET_TYPE, "data": data}));
+        assert_eq!(self.state(AlertName::CertificateExpiring), "?", "it has not been read");
+
+        self.sources.read_certificates(&self.bed.view(), &Cipher::default());
+    }
+}
+
+fn time(seconds: i64) -> Timestamp {
+    Timestamp::from_second(seconds).unwrap()
+}
+
+#[test]
+fn node_is_down_until_it_returns_or_is_removed() {
+    let mut fixture = Fixture::new();
+    for (health, expected) in
+        [(Health::AgentDown, "AgentStopped?"), (Health::Healthy, ""), (Health::Dead, "Dead")]
+    {
+        fixture.set_health("a", health);
+        assert_eq!(fixture.state(AlertName::NodeDown), expected);
+    }
+
+    let node = fixture.bed.get("Node", "a").unwrap();
+    fixture.bed.remove(&node);
+    assert_eq!(fixture.state(AlertName::NodeDown), "");
+}
+
+#[test]
+fn unfit_node_is_not_resolved_by_its_death() {
+    let mut fixture = Fixture::new();
+    for cause in Cause::ALL {
+        fixture.set_verdict("a", Some(cause));
+        assert_eq!(fixture.state(AlertName::NodeUnfit), cause.reason());
+        assert_eq!(fixture.state(AlertName::NodeDown), "");
+    }
+
+    fixture.set_health("a", Health::Dead);
+    assert_eq!(fixture.state(AlertName::NodeUnfit), "?");
+
+    fixture.set_health("a", Health::Healthy);
+    fixture.set_verdict("a", None);
+    assert_eq!(fixture.state(AlertName::NodeUnfit), "");
+}
+
+#[test]
+fn volume_is_degraded_until_its_copy_is_in_sync() {
+    let mut fixture = Fixture::new();
+    let spec = json!({"csi": {"driver": PROVISIONER}, "claimRef": {"namespace": "shop", "name": "db"}});
+    fixture.bed.create("PersistentVolume", json!({"metadata": {"name": "pv"}, "spec": spec}));
+
+    let mut record = Record::new(0, 1, "a", "b");
+    fixture.set_record(&record);
+    assert_eq!(fixture.state(AlertName::VolumeDegraded), "?", "it is being created");
+
+    record.file_system_size = 1;
+    record.primary.state = ReplicaState::InSync;
+    record.secondary.state = ReplicaState::Stale;
+    fixture.set_record(&record);
+    assert_eq!(fixture.state(AlertName::VolumeDegraded), "Degraded?");
+
+    for (node, expected) in [("b", "Degraded"), ("a", "Waiting")] {
+        fixture.set_health(node, Health::Dead);
+        assert_eq!(fixture.state(AlertName::VolumeDegraded), expected);
+        fixture.set_health(node, Health::Healthy);
+    }
+
+    fixture.set_record(&Record { sync_percent: Some(50), ..record.clone() });
+    assert_eq!(fixture.state(AlertName::VolumeDegraded), "?");
+
+    record.secondary.state = ReplicaState::InSync;
+    fixture.set_record(&record);
+    assert_eq!(fixture.state(AlertName::VolumeDegraded), "");
+}
+
+#[test]
+fn backups_are_reported_until_one_is_complete() {
+    let mut fixture = Fixture::new();
+    let settings = Settings {
+        location: "/b".into(),
+        node: None,
+        schedule: DEFAULT_SCHEDULE,
+        not_before: START_S,
+        sealed: String::new(),
+    };
+    fixture.put(SETTINGS, settings);
+    assert_eq!(fixture.state(AlertName::BackupFailed), "");
+
+    for (result, expected) in
+        [(BackupResult::Failed, "Failed"), (BackupResult::Partial, "Partial"), (BackupResult::Complete, "")]
+    {
+        fixture.end_backup(result);
+        assert!(fixture.sources.advance_to(&fixture.bed.view()));
+        assert_eq!(fixture.state(AlertName::BackupFailed), expected);
+    }
+
+    fixture.now = time(START_S + 2 * DAY_S);
+    assert_eq!(fixture.state(AlertName::BackupFailed), "Overdue");
+}
+
+#[test]
+fn certificate_is_reported_only_after_its_renewal_was_due() {
+    let mut fixture = Fixture::new();
+
+    // Certificates are backdated by a day.
+    for (days, notice_days) in [(90, 14), (9, 2)] {
+        fixture.issue(days);
+        let end = fixture.now.as_second() + days.cast_signed() * DAY_S;
+
+        for (before_s, expected) in
+            [(notice_days * DAY_S + 1, ""), (notice_days * DAY_S, "Expiring"), (0, "Expired")]
+        {
+            fixture.now = time(end - before_s);
+            assert_eq!(fixture.state(AlertName::CertificateExpiring), expected, "{days} days");
+        }
+    }
+}
+
+/// The cluster test of notifications covers the same conditions as the controller writes them.
+#[test]
+fn failed_rollout_is_resolved_only_by_a_successful_one() {
+    let mut fixture = Fixture::new();
+    let progressing = |status, reason| json!({"type": "Progressing", "status": status, "reason": reason});
+    let rolled_back = json!({"type": ROLLED_BACK, "status": "True"});
+
+    for (conditions, expected) in [
+        (json!([]), ""),
+        (json!([progressing("False", "ProgressDeadlineExceeded")]), "TimedOut"),
+        (json!([progressing("True", ROLLOUT_COMPLETE), rolled_back]), "RolledBack"),
+        (json!([progressing("True", "ReplicaSetUpdated")]), "?"),
+        (json!([progressing("True", ROLLOUT_COMPLETE)]), ""),
+    ] {
+        let status = json!({"conditions": conditions});
+        fixture.bed.create("Deployment", json!({"metadata": {"name": "web"}, "spec": {}, "status": status}));
+        assert_eq!(fixture.state(AlertName::RolloutFailed), expected);
+    }
+}
+
+#[test]
+fn pods_and_other_routine_changes_cause_no_plan() {
+    let mut fixture = Fixture::new();
+    assert!(fixture.sources.advance_to(&fixture.bed.view()));
+
+    fixture.bed.create("Pod", json!({"metadata": {"name": "web"}, "spec": {}}));
+    fixture.bed.create("Secret", json!({"metadata": {"name": "password"}}));
+    fixture.bed.change("Node", "a", |node| node.set_label("rack", "1"));
+
+    assert!(!fixture.sources.advance_to(&fixture.bed.view()));
+}

@@ -1,0 +1,4 @@
+//! Runs a node's pods and image builds.
+
+pub mod builds;
+pub mod pods;

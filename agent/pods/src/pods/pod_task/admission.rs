@@ -1,0 +1,113 @@
+//! Checks whether a pod may run on this node now: its lease, the pod that it replaces, and its host ports.
+//!
+//! `control::fencing` grants the leases, and [`plan`] decides what runs next.
+
+use agent_cluster::clock;
+use agent_cluster::events::Report;
+use agent_cluster::store::read_object;
+use agent_cores::pods::{fields, plan};
+use agent_network::network::FabricError;
+use api::typed::Pod;
+use api::{Object, duration, keys};
+use control::fencing;
+use images::files;
+use jiff::SignedDuration;
+use runtime::state::PodState;
+use tokio::sync::mpsc;
+use tracing::warn;
+
+use super::{ActionError, PodTask};
+use crate::pods::rejection::{self, Rejection};
+
+impl PodTask {
+    /// The object to act on: for a pod that was replaced during a partition, this node's copy until the pod has been removed.
+    pub(super) fn effective_pod(
+        &mut self,
+        stored_pod: Option<Object>,
+        state: Option<&PodState>,
+    ) -> Option<Object> {
+        if state.is_none() && self.shared.replaced.remove(&self.uid) {
+            self.shared.wake_all();
+        }
+
+        let is_sandboxed = state.is_some_and(|state| state.sandboxed);
+        if is_sandboxed
+            && !self.is_saved
+            && let Some(pod) = &stored_pod
+        {
+            // The next agent needs it for a graceful stop, should the object be deleted in the meantime.
+            let path = self.host.runtime.document_path(&self.uid);
+            if let Err(error) = files::replace(&path, &pod.to_vec(), 0o600) {
+                warn!(pod = %self.display_name(), %error, "cannot save the pod's object");
+            }
+        }
+
+        self.is_saved = is_sandboxed;
+        self.shared.replaced.get(&self.uid).or(stored_pod).map(|pod| self.with_full_grace(pod))
+    }
+
+    /// The grace period counts from when this node learns of the deletion, which a partition can delay.
+    fn with_full_grace(&mut self, mut pod: Object) -> Object {
+        let Some(end) = pod.meta().deletion_timestamp().timestamp() else { return pod };
+        let seen_at = *self.deletion_seen_at.get_or_insert_with(clock::wall);
+        let grace = SignedDuration::from_secs(fields::deletion_grace_seconds(&pod));
+        let end = seen_at.checked_add(grace).map_or(end, |local_end| local_end.max(end));
+        pod.edit_meta().deletion_timestamp().set(&duration::rfc3339(end));
+        pod
+    }
+
+    /// Whether the pod may get a sandbox and start containers.
+    pub(super) fn may_start(&self, pod: &Object) -> bool {
+        let is_admitted = self.host.fencing.state.borrow().admitted.contains(pod.uid());
+        (is_admitted || !fencing::is_exclusive(&self.cluster.store.view(), pod))
+            && !self.shared.replaced.blocks(pod)
+    }
+
+    /// After a thaw, the probes start over and results from before it are dropped.
+    pub(super) fn reset_probes_after_thaw(&mut self, pod: Option<&Object>) {
+        let thaws = self.host.fencing.state.borrow().thaws.get(self.uid.as_str()).copied().unwrap_or(0);
+        if std::mem::replace(&mut self.thaw_count, thaws) >= thaws {
+            return;
+        }
+
+        (self.probe_result_sender, self.probe_result_receiver) = mpsc::unbounded_channel();
+        self.probe_results.clear();
+        self.probed_uid = None;
+
+        if let Some(pod) = pod {
+            let message =
+                "The pod was frozen because its node could not renew its lease. It is running again";
+            Report::warning(Pod::KIND, pod, "Thawed", message).send_in_background(&self.cluster);
+        }
+    }
+
+    /// The reason and message with which the pod fails after this error. `None` if it is retried.
+    pub(super) fn rejection(&self, pod: &Object, error: &ActionError) -> Option<(&'static str, String)> {
+        if !rejection::may_fail(pod) {
+            return None;
+        }
+
+        let rejection = match error {
+            ActionError::Rejected(rejection) => rejection.clone(),
+            ActionError::Network(FabricError::Attach(netfabric::Reason::PortTaken { owner, .. })) => {
+                self.port_conflict(owner)?
+            }
+            _ => return None,
+        };
+        rejection.fails(pod).then(|| (rejection.reason(), format!("Pod was rejected: {rejection}")))
+    }
+
+    /// `None` if the pod with the UID `owner` is about to release its host ports.
+    fn port_conflict(&self, owner: &str) -> Option<Rejection> {
+        let view = self.cluster.store.view();
+        let prefix = keys::prefix(Pod::KIND, None);
+        let mentions_owner = |value: &[u8]| std::str::from_utf8(value).is_ok_and(|text| text.contains(owner));
+        let entries = view.prefix(prefix.as_bytes(), None).filter(|entry| mentions_owner(entry.value()));
+        let holder = entries.filter_map(read_object).find(|other| other.uid() == owner)?;
+        if plan::is_terminal(&holder) {
+            return None;
+        }
+
+        Some(Rejection::HostPort { holder: format!("{}/{}", holder.namespace(), holder.name()) })
+    }
+}

@@ -1,0 +1,180 @@
+//! Starts one attempt of a container: gets its volumes and image, starts its process and runs its `postStart`
+//! hook. Each of these can block indefinitely.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use agent_cluster::clock;
+use agent_cluster::events::Report;
+use agent_cores::pods::fields;
+use api::typed::Pod;
+use api::{Object, containers};
+use runtime::ids::{ContainerName, PodUid};
+use runtime::spec::ContainerSpec;
+use runtime::{PrepareError, StartError};
+use tokio::sync::watch;
+use tracing::info;
+
+use super::hooks::Hook;
+use super::lookups::Lookups;
+use super::pulling::Puller;
+use super::{ActionError, failed};
+use crate::pods::status::Reason;
+use crate::pods::{PodHost, claims, spec};
+
+/// How long a container's output is held for the client that started it.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Attempts whose failure is not reported, while the new claim of a Docker-style container gets its volume.
+const QUIET_VOLUME_ATTEMPTS: u32 = 5;
+
+pub(super) enum Outcome {
+    /// The runtime has a record of the new attempt, which may have exited already.
+    Started,
+    /// The `postStart` hook failed or was cancelled.
+    Abandoned,
+    /// The runtime has removed the previous attempt, and could not create the new one.
+    NotCreated(ActionError),
+    /// The previous attempt is unchanged.
+    NotPrepared(ActionError),
+    /// Nothing was started, and nothing failed.
+    Skipped,
+}
+
+pub(super) struct Launch {
+    pub(super) host: Arc<PodHost>,
+    pub(super) uid: PodUid,
+    pub(super) lookups: Lookups,
+    pub(super) puller: Puller,
+    pub(super) pod: Object,
+    pub(super) name: String,
+    pub(super) post_start: Option<Hook>,
+    /// How often in a row the start has failed, and why it did last.
+    pub(super) failures: u32,
+    pub(super) last_reason: Option<Reason>,
+}
+
+impl Launch {
+    /// A cancellation interrupts only the hook. Work on volumes and in the runtime must end before the pod is removed.
+    pub(super) async fn start(&mut self, attempt: u32, mut cancelled: watch::Receiver<bool>) -> Outcome {
+        let spec_result = self.container_spec(attempt).await;
+        if *cancelled.borrow() {
+            return Outcome::Skipped;
+        }
+        let spec = match spec_result {
+            Ok(spec) => spec,
+            Err(error) => return Outcome::NotPrepared(error),
+        };
+
+        if let Err(error) = self.start_process(spec).await {
+            return self.outcome_of_error(error);
+        }
+
+        let Some(hook) = &self.post_start else { return Outcome::Started };
+        tokio::select! {
+            biased;
+            _ = cancelled.wait_for(|cancelled| *cancelled) => Outcome::Abandoned,
+            succeeded = hook.run(&self.host, &self.pod) => {
+                if succeeded { Outcome::Started } else { Outcome::Abandoned }
+            }
+        }
+    }
+
+    /// Removes an attempt that a previous agent created only partly.
+    pub(super) async fn discard(&self) -> Outcome {
+        let remove = async {
+            let name = ContainerName::new(self.name.as_str()).map_err(failed)?;
+            self.host.runtime.remove_container(&self.uid, &name).await.map_err(failed)
+        };
+
+        match remove.await {
+            Ok(()) => Outcome::Skipped,
+            Err(error) => Outcome::NotPrepared(error),
+        }
+    }
+
+    /// Gets the volumes and the image that an attempt needs, and builds its spec.
+    pub(super) async fn container_spec(&mut self, attempt: u32) -> Result<ContainerSpec, ActionError> {
+        let awaits_volume =
+            self.pod.annotation_is_true(containers::CONTAINER) && self.failures < QUIET_VOLUME_ATTEMPTS;
+        let pod = match claims::resolve(&self.host.objects, &self.host.runtime, &self.pod).await {
+            Ok(resolved_pod) => resolved_pod,
+            Err(message) if awaits_volume => return Err(failed(message)),
+            Err(message) => return Err(self.container_error(Reason::CreateContainerConfigError, message)),
+        };
+
+        let container = fields::container(&pod, &self.name);
+        let volume_images = self.puller.volume_images(&pod, container, self.last_reason).await?;
+        let image = self.puller.image(&pod, container, self.last_reason).await?;
+
+        let load_result = self.lookups.load_data_keys(&pod).await;
+        load_result.map_err(|error| self.container_error(Reason::CreateContainerConfigError, error))?;
+        self.lookups.tokens.wait_until_settled().await;
+
+        let volume_image = |name: &str| volume_images.get(name).copied();
+        let result = self.lookups.with_context(&pod, |context| {
+            let context = spec::PodContext { volume_image: &volume_image, ..*context };
+            spec::container(&pod, container, attempt, image, &context)
+        });
+
+        result.map_err(|error| self.container_error(Reason::CreateContainerConfigError, error))
+    }
+
+    async fn start_process(&self, mut spec: ContainerSpec) -> Result<(), StartError> {
+        let PodHost { cluster, runtime, .. } = &*self.host;
+        if cluster.config.single_process_oom_kill {
+            spec.resources.oom_kills_all = false;
+        }
+        for message in runtime.unmet_limits(&spec) {
+            Report::warning(Pod::KIND, &self.pod, "LimitNotApplied", &message).send_in_background(cluster);
+        }
+
+        let held_output = spec.awaits_viewer.then(|| (spec.name.clone(), spec.attempt));
+        runtime.start_container(&self.uid, spec).await?;
+        if let Some((name, attempt)) = held_output {
+            self.release_output_soon(name, attempt);
+        }
+
+        let message = format!("Started container {}", self.name);
+        Report::normal(Pod::KIND, &self.pod, "Started", &message).send_in_background(cluster);
+        Ok(())
+    }
+
+    fn outcome_of_error(&self, error: StartError) -> Outcome {
+        match error {
+            // The runtime records this as the attempt's exit.
+            StartError::CannotRun(exit) => {
+                info!(pod = self.pod.name(), container = self.name, message = %exit.message, "container cannot run");
+                let message = format!("Error: container {} cannot run: {}", self.name, exit.message);
+                Report::warning(Pod::KIND, &self.pod, "Failed", &message)
+                    .send_in_background(&self.host.cluster);
+                Outcome::Started
+            }
+            StartError::Prepare(PrepareError::Bundle(error)) => {
+                Outcome::NotCreated(self.container_error(Reason::CreateContainerConfigError, error))
+            }
+            error => Outcome::NotCreated(self.container_error(Reason::CreateContainerError, error)),
+        }
+    }
+
+    fn container_error(&self, reason: Reason, cause: impl ToString) -> ActionError {
+        ActionError::Container { name: self.name.clone(), reason, message: cause.to_string() }
+    }
+
+    /// Releases a container's held output after a timeout, because its client may have disconnected.
+    fn release_output_soon(&self, name: ContainerName, attempt: u32) {
+        let runtime = self.host.runtime.clone();
+        let uid = self.uid.clone();
+
+        clock::spawn_in_span(async move {
+            tokio::time::sleep(ATTACH_TIMEOUT).await;
+
+            let state = runtime.pod(&uid).await;
+            if state
+                .is_some_and(|state| state.containers.iter().any(|container| container.attempt == attempt))
+            {
+                // Attaching releases the output.
+                let _ = runtime.attach(&uid, &name, false).await;
+            }
+        });
+    }
+}

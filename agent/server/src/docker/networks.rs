@@ -1,0 +1,206 @@
+//! Docker's networks. They span the cluster, and in a node's scope the default one is called `bridge`.
+//! Only a node's scope lists `host` and `none`.
+
+use std::collections::BTreeSet;
+
+use agent_cluster::clock;
+use agent_cluster::store::{get_shared, list_shared};
+use agent_objects::objects::delete::DeleteOptions;
+use agent_objects::objects::references::{self, USER_KINDS};
+use agent_objects::objects::{Target, WriteOptions, Written, network};
+use api::Object;
+use api::containers::CONTAINER;
+use api::errors::ApiError;
+use api::kinds::Kind;
+use api::network::DEFAULT;
+use api::typed::{Namespace, Network, Pod};
+use docker_compat::filters::{Filters, has_label};
+use docker_compat::network::Predefined;
+use docker_compat::{engine, labels};
+use raft_store::View;
+use serde_json::{Value, json};
+
+use super::{Context, Pruned, Scope};
+
+/// The fields by which a list of networks can be filtered.
+pub const FILTERS: [&str; 6] = ["name", "label", "id", "driver", "type", "dangling"];
+
+fn all_cloned(view: &View, kind: &Kind) -> Vec<Object> {
+    list_shared(view, kind, None).into_iter().map(std::sync::Arc::unwrap_or_clone).collect()
+}
+
+/// The network with this name or ID.
+pub fn find(view: &View, name_or_id: &str) -> Result<Object, ApiError> {
+    let networks = all_cloned(view, Network::KIND);
+    let lookup_result = docker_compat::network::find(&networks, name_or_id).cloned();
+    lookup_result
+        .map_err(|_| ApiError::NotFound { resource: Network::KIND.resource(), name: name_or_id.into() })
+}
+
+/// The ID of the network with this name.
+pub fn id(view: &View, name: &str) -> Option<String> {
+    match get_shared(view, Network::KIND, "", name) {
+        Some(network) => Some(api::containers::id(&network.0)),
+        None => Predefined::find(name).map(|network| network.id().into()),
+    }
+}
+
+fn shown_name<'a>(scope: Scope<'_>, network: &'a Object) -> &'a str {
+    match scope {
+        Scope::Node(_) => engine::network_name(network.name()),
+        Scope::Cluster => network.name(),
+    }
+}
+
+fn describe(scope: Scope<'_>, network: &Object, pods: &[Object]) -> Value {
+    let mut description = docker_compat::network::inspect(network, pods);
+    description["Name"] = json!(shown_name(scope, network));
+    description
+}
+
+/// The networks that match, without their containers.
+pub fn list(scope: Scope<'_>, view: &View, filters: &Filters) -> Vec<Value> {
+    let used_names = if filters.has("dangling") { used_names(view) } else { BTreeSet::new() };
+
+    let mut rows = Vec::new();
+    for network in list_shared(view, Network::KIND, None) {
+        let is_builtin = network.name() == DEFAULT;
+        let is_dangling = !is_builtin && !used_names.contains(network.name());
+        rows.push(Row { description: describe(scope, &network, &[]), is_builtin, is_dangling });
+    }
+
+    if scope != Scope::Cluster {
+        for network in Predefined::ALL {
+            rows.push(Row { description: network.inspect(&[]), is_builtin: true, is_dangling: false });
+        }
+    }
+
+    rows.retain(|row| filters.matches(|field, value| row.matches(filters, field, value)));
+    rows.into_iter().map(|row| row.description).collect()
+}
+
+/// A network in a list.
+struct Row {
+    description: Value,
+    is_builtin: bool,
+    is_dangling: bool,
+}
+
+impl Row {
+    fn matches(&self, filters: &Filters, field: &str, value: &str) -> bool {
+        let text = |name: &str| self.description[name].as_str().unwrap_or("");
+        match field {
+            "name" => filters.matches_name(text("Name")),
+            "label" => self.description["Labels"].as_object().is_some_and(|labels| has_label(labels, value)),
+            "id" => text("Id").starts_with(value),
+            // Both drivers create the same network.
+            "driver" => value == text("Driver") || (value == "bridge" && text("Driver") == "overlay"),
+            "dangling" => self.is_dangling == matches!(value, "true" | "1"),
+            // The filter `type`.
+            _ => self.is_builtin == (value == "builtin"),
+        }
+    }
+}
+
+/// The networks that a pod, workload or namespace names.
+fn used_names(view: &View) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for kind in USER_KINDS.into_iter().chain([Namespace::KIND]) {
+        for user in list_shared(view, kind, None).iter().filter(|user| !is_old_revision(user)) {
+            names.extend(references::networks(kind, user));
+        }
+    }
+    names
+}
+
+fn is_old_revision(workload: &Object) -> bool {
+    workload.controller_uid().is_some() && workload.0["spec"]["replicas"] == 0
+}
+
+pub fn inspect(scope: Scope<'_>, view: &View, name_or_id: &str) -> Result<Value, ApiError> {
+    if let (Scope::Node(node), Some(network)) = (scope, Predefined::find(name_or_id)) {
+        let mut pods = all_cloned(view, Pod::KIND);
+        pods.retain(|pod| Pod::of(pod).spec().node_name() == node && pod.annotation_is_true(CONTAINER));
+        return Ok(network.inspect(&pods));
+    }
+
+    Ok(describe(scope, &find(view, name_or_id)?, &all_cloned(view, Pod::KIND)))
+}
+
+/// Handles Docker's create request.
+pub async fn create(cx: Context<'_>, request: Value) -> Result<Written, ApiError> {
+    let (mut network, warnings) = docker_compat::network::create(request).map_err(ApiError::BadRequest)?;
+    if !warnings.is_empty() {
+        network.set_annotation(docker_compat::network::WARNINGS_ANNOTATION, &warnings.join("; "));
+    }
+
+    let objects = cx.writer(Network::KIND);
+    let written = objects.create(Network::KIND, "", network.0.into(), WriteOptions::default()).await?;
+    Ok(Written { object: written.object, warnings })
+}
+
+/// Removes a network that nothing uses, and returns its name.
+pub async fn remove(cx: Context<'_>, name_or_id: &str) -> Result<String, ApiError> {
+    if let (Scope::Node(_), Some(network)) = (cx.scope, Predefined::find(name_or_id)) {
+        let name = network.name();
+        return Err(ApiError::Forbidden(format!("{name} is a predefined network and cannot be removed")));
+    }
+
+    let network = find(&cx.linearizable_view().await?, name_or_id)?;
+    remove_network(cx, &network).await
+}
+
+/// Removes the unused networks that match and that the caller may delete.
+pub async fn prune(cx: Context<'_>, filters: &Filters) -> Result<Pruned<String>, ApiError> {
+    let mut candidates = list_shared(&cx.linearizable_view().await?, Network::KIND, None);
+    candidates.retain(|network| {
+        network.name() != DEFAULT
+            && filters.allow_pruning(&labels::of(&network.0), &network.0, clock::agreed())
+    });
+
+    let mut pruned = Pruned::default();
+    for network in candidates {
+        let result = remove_network(cx, &network).await;
+        // As in Docker, removing a network that is in use is forbidden rather than a conflict.
+        let is_refused = matches!(
+            result,
+            Err(ApiError::Forbidden(_)
+                | ApiError::Denied { .. }
+                | ApiError::DeniedFor { .. }
+                | ApiError::Webhook { .. })
+        );
+
+        if !is_refused && !pruned.record(result) {
+            break;
+        }
+    }
+    Ok(pruned)
+}
+
+async fn remove_network(cx: Context<'_>, network: &Object) -> Result<String, ApiError> {
+    let target = Target::of(Network::KIND, network);
+    let options = DeleteOptions::with_uid_of(network);
+    let objects = cx.writer(Network::KIND);
+
+    cx.authorized_deletion(target, objects.delete_if(target, &options, check_no_workload)).await?;
+    Ok(network.name().into())
+}
+
+/// Every deletion of a network checks for pods. A workload that has none can create one at any moment.
+fn check_no_workload(network: &Object, view: &View) -> Result<(), ApiError> {
+    for kind in USER_KINDS.into_iter().filter(|kind| *kind != Pod::KIND) {
+        for workload in list_shared(view, kind, None) {
+            if !is_old_revision(&workload)
+                && references::networks(kind, &workload).iter().any(|name| name == network.name())
+            {
+                return Err(ApiError::Forbidden(format!(
+                    "network {} is in use by {}: delete the objects that use it first",
+                    network.name(),
+                    network::user_title(&workload)
+                )));
+            }
+        }
+    }
+
+    Ok(())
+}

@@ -1,0 +1,85 @@
+//! The fuzz target for short texts from users: an `AuthenticationConfiguration`, volume options, detach keys and
+//! `/skein/v1` routes. Each parser gets every input.
+
+use agent_objects::access::oidc::configuration::Configuration;
+use api::nfs::{self, DriverOptions};
+use api::skein_v1::Endpoint;
+use docker_compat::detach_keys::DetachKeys;
+use docker_compat::driver::Driver;
+use hyper::Method;
+use serde_json::{Value, json};
+
+const AUTHENTICATION: &str = r#"{
+"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration",
+"jwt": [{
+    "issuer": {"url": "https://login.example:8443/a", "audiences": ["a", "b"], "audienceMatchPolicy": "MatchAny"},
+    "claimValidationRules": [{"claim": "hd", "requiredValue": "example"}],
+    "claimMappings": {"username": {"claim": "sub", "prefix": "oidc:"}, "groups": {"claim": "g", "prefix": "oidc:"}}
+}]}"#;
+
+pub fn seeds() -> Vec<Vec<u8>> {
+    let texts = [
+        AUTHENTICATION,
+        "type=none\ndevice=/srv/a\no=bind,ro",
+        "type=tmpfs\ndevice=tmpfs\no=size=64m,mode=1770,uid=1,noexec",
+        "type=nfs\ndevice=:/export\no=addr=192.0.2.1,nfsvers=4.1",
+        "size=10G",
+        "v3,user,exec,timeo=600,sec=sys,mounthost=192.0.2.1,sloppy,x-systemd.automount",
+        "ctrl-a,d,DEL",
+        "repositories/team/app",
+    ];
+
+    texts.map(Vec::from).into()
+}
+
+pub fn check(bytes: &[u8]) -> Result<bool, String> {
+    let text = String::from_utf8_lossy(bytes);
+    let methods = [Method::GET, Method::POST, Method::PUT, Method::DELETE];
+
+    let accepted = [
+        check_authentication(&text)?,
+        check_nfs_options(&text)?,
+        check_detach_keys(&text)?,
+        are_volume_options(&text),
+        methods.iter().any(|method| Endpoint::parse(method, &text).is_some()),
+    ];
+    Ok(accepted.contains(&true))
+}
+
+fn check_authentication(text: &str) -> Result<bool, String> {
+    let Ok(document) = serde_json::from_str::<Value>(text) else { return Ok(false) };
+    let Ok(configuration) = Configuration::from_document(&document) else { return Ok(false) };
+
+    match Configuration::from_document(&json!(configuration)) {
+        Ok(stored) if stored == configuration => Ok(true),
+        other => Err(format!("the stored configuration reads as {other:?}")),
+    }
+}
+
+fn check_nfs_options(text: &str) -> Result<bool, String> {
+    let Ok(options) = nfs::mount_options([text]) else { return Ok(false) };
+
+    match nfs::mount_options(options.iter().map(String::as_str)) {
+        Ok(reparsed) if reparsed == options => Ok(true),
+        other => Err(format!("the NFS options {options:?} read as {other:?}")),
+    }
+}
+
+fn check_detach_keys(text: &str) -> Result<bool, String> {
+    let Ok(mut scanner) = DetachKeys::parse(text) else { return Ok(false) };
+
+    let keys = scanner.keys().to_vec();
+    if !scanner.scan(&keys).is_empty() || !scanner.were_typed() {
+        return Err(format!("typing {text:?} does not detach"));
+    }
+
+    Ok(true)
+}
+
+/// Each line is one `KEY=VALUE` option.
+fn are_volume_options(text: &str) -> bool {
+    let pairs = text.lines().filter_map(|line| line.split_once('='));
+    let options: DriverOptions = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+
+    [Driver::Local, Driver::Replicated].into_iter().any(|driver| driver.check_options(&options).is_ok())
+}

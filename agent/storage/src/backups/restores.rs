@@ -1,0 +1,329 @@
+//! Restores single volumes into a running cluster.
+//!
+//! A claim that has a volume gets its data replaced by a move ([`crate::volume_moves`]), which keeps the current data
+//! until the copy is complete. Any other claim gets a new volume that waits for its data ([`super::pending`]). That
+//! volume is always local.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use agent_cluster::clock;
+use agent_cluster::store::{self, read_json};
+use agent_disks::volumes;
+use agent_members::recovery::RECOVERY_AUDIT_PREFIX;
+use agent_objects::objects::delete::DeleteOptions;
+use agent_objects::objects::{Target, WriteOptions};
+use api::Object;
+use api::quantity::Quantity;
+use api::replication::{self, Record};
+use api::skein_v1::{BackupVolume, MoveRequest, RestoringVolume, VolumeCopy, VolumeRestore, VolumeRestoring};
+use api::typed::{Node, PersistentVolume, PersistentVolumeClaim, StorageClass};
+use control::LOCAL_PATH;
+use control::directory::{self, DIRECTORY_FINALIZER, VOLUMES_DIR_ANNOTATION};
+use control::health::{Health, nodes_with_health};
+use raft_store::View;
+use serde_json::{Value, json};
+use tracing::{Instrument, debug, debug_span};
+
+use super::catalog::{self, Manifest, Snapshot};
+use super::restic::Restic;
+use super::volume_jobs::Publish;
+use super::{BackupError, Backups, file_error, pending};
+use crate::volume_moves::{Fill, FillRequest, Mover};
+
+/// A volume in a backup, with its PersistentVolume and claim as they were.
+struct Source {
+    backup: String,
+    node: String,
+    copy: VolumeCopy,
+    /// The PersistentVolume, then the claim.
+    objects: [Value; 2],
+}
+
+/// The data of moves that have an origin, which maps each claim to its snapshot.
+pub fn fill(backups: Arc<Backups>) -> Fill {
+    Arc::new(move |filling| {
+        let backups = backups.clone();
+        let span = debug_span!("restore", claim = %filling.claim);
+        Box::pin(
+            async move { backups.fill(filling).instrument(span).await.map_err(|error| error.to_string()) },
+        )
+    })
+}
+
+impl Backups {
+    async fn fill(
+        &self,
+        FillRequest { origin, claim, directory, .. }: FillRequest,
+    ) -> Result<(), BackupError> {
+        let restic = self.open_repository(&self.linearizable_view().await?).await?;
+        restic.restore(origin[&claim].as_str().unwrap_or(""), &directory).await?;
+
+        let publish = Publish { staging: directory.clone(), volume: directory.clone() };
+        volumes::run_job(publish).await.map_err(file_error(&directory))
+    }
+
+    pub async fn restore(
+        &self,
+        mover: &Mover,
+        request: VolumeRestore,
+    ) -> Result<VolumeRestoring, BackupError> {
+        let VolumeRestore { namespace, claims, from, backup, node, dry_run } = request;
+        if claims.is_empty() || (from.is_some() && claims.len() > 1) {
+            return Err(BackupError::Invalid("name one volume with --from, and at least one without".into()));
+        }
+
+        let view = self.linearizable_view().await?;
+        let restic = self.open_repository(&view).await?;
+        let snapshots = restic.snapshots().await?;
+
+        let mut result = VolumeRestoring::default();
+        let mut origin = BTreeMap::new();
+        let mut to_create = Vec::new();
+        for name in &claims {
+            let source_claim = from.as_ref().unwrap_or(name);
+            let label = if source_claim.contains('/') {
+                source_claim.clone()
+            } else {
+                format!("{namespace}/{source_claim}")
+            };
+            let manifest_snapshot = match &backup {
+                Some(id) => Some(catalog::find(&snapshots, id)?),
+                None => catalog::newest_with_claim(&snapshots, &self.lineage(&view), &label),
+            };
+            let mut source = find_source(&restic, manifest_snapshot, &label).await?;
+
+            let claim = store::get(&view, PersistentVolumeClaim::KIND, &namespace, name);
+            let is_bound = |claim: &Object| !PersistentVolumeClaim::of(claim).spec().volume_name().is_empty();
+            let replaces = claim.as_ref().is_some_and(is_bound);
+            if replaces {
+                check_fit(&view, claim.as_ref(), &source)?;
+                origin.insert(name.clone(), source.copy.snapshot.clone());
+            } else {
+                result.warnings.extend(make_local(&view, &mut source, claim.as_ref(), (&namespace, name)));
+                let location = choose_location(&view, node.as_deref(), &source)?;
+                to_create.push((
+                    new_objects(&source, claim.clone(), (&namespace, name), &location),
+                    claim.is_some(),
+                ));
+            }
+
+            let Source { backup, copy, .. } = source;
+            result.volumes.push(RestoringVolume { claim: name.clone(), backup, copy, replaces });
+        }
+
+        if !origin.is_empty() {
+            let claims = origin.keys().cloned().collect();
+            let request = MoveRequest { namespace, claims, node, dry_run, ..MoveRequest::default() };
+            result.replacement = Some(mover.start(request, Some(json!(origin))).await?);
+        }
+
+        if !dry_run {
+            for (objects, has_claim) in to_create {
+                self.create_volume_and_claim(objects, has_claim).await?;
+            }
+        }
+
+        Ok(result)
+    }
+
+    /// This cluster, and the one that it was restored from.
+    fn lineage(&self, view: &View) -> Vec<String> {
+        let audits = view.prefix(RECOVERY_AUDIT_PREFIX.as_bytes(), None).filter_map(read_json::<Value>);
+        let earlier = audits.filter_map(|audit| Some(audit["cluster"].as_str()?.to_string()));
+        earlier.chain([self.cluster.identity.cluster.clone()]).collect()
+    }
+
+    /// The volume comes first, so that the claim never gets an empty one.
+    async fn create_volume_and_claim(
+        &self,
+        [volume, claim]: [Object; 2],
+        has_claim: bool,
+    ) -> Result<(), BackupError> {
+        let objects = &self.objects;
+        let options = WriteOptions::default;
+        let name = volume.name().to_string();
+        objects.create(PersistentVolume::KIND, "", volume.0.into(), options()).await?;
+
+        let kind = PersistentVolumeClaim::KIND;
+        let namespace = claim.namespace();
+        let bind = |claim: &Object| {
+            let mut claim = claim.clone();
+            PersistentVolumeClaim::edit(&mut claim).spec().volume_name().set(&name);
+            Ok(claim)
+        };
+
+        let bind_result = if has_claim {
+            objects.change(Target { kind, namespace, name: claim.name() }, options(), bind).await.map(drop)
+        } else {
+            objects.create(kind, namespace, bind(&claim)?.0.into(), options()).await.map(drop)
+        };
+
+        if bind_result.is_err() {
+            let target = Target { kind: PersistentVolume::KIND, namespace: "", name: &name };
+            if let Err(error) = objects.delete(target, &DeleteOptions::default()).await {
+                debug!(volume = name, %error, "cannot delete the volume of a failed restore");
+            }
+        }
+
+        Ok(bind_result?)
+    }
+}
+
+async fn find_source(restic: &Restic, backup: Option<&Snapshot>, label: &str) -> Result<Source, BackupError> {
+    let Some(backup) = backup else {
+        let why =
+            format!("no backup of this cluster has a copy of the volume {label:.320}: see 'skein backup ls'");
+        return Err(BackupError::Invalid(why));
+    };
+
+    let Manifest { contents, mut objects, .. } = super::read_manifest(restic, backup).await?;
+    let copies = contents.volumes.into_iter().filter(|volume| volume.claim == label && volume.copy.is_some());
+
+    // A released volume has the name of its former claim, which may have been created again.
+    let found =
+        copies.max_by_key(|volume| objects.get(&volume.name).is_some_and(|[_, claim]| claim.is_object()));
+    let Some(BackupVolume { name, node, copy: Some(copy), .. }) = found else {
+        let id = contents.id;
+        let why =
+            format!("backup {id} has no copy of the volume {label:.320}: see 'skein backup inspect {id}'");
+        return Err(BackupError::Invalid(why));
+    };
+
+    Ok(Source { backup: contents.id, node, copy, objects: objects.remove(&name).unwrap_or_default() })
+}
+
+/// Fails if the claim has a replicated volume that is too small for the source's data.
+fn check_fit(view: &View, claim: Option<&Object>, source: &Source) -> Result<(), BackupError> {
+    let Some(claim) = claim else { return Ok(()) };
+    let volume_name = PersistentVolumeClaim::of(claim).spec().volume_name();
+    let volume = store::get(view, PersistentVolume::KIND, "", volume_name);
+    let Some(record) = volume.as_ref().and_then(Record::of) else { return Ok(()) };
+
+    // The backup counts the holes of sparse files, so data can be larger than the volume that held it.
+    let source_size = Record::of(&Object(source.objects[0].clone())).map_or(u64::MAX, |record| record.size);
+    let needed_bytes = source_size.min(source.copy.bytes);
+    if needed_bytes <= record.size {
+        return Ok(());
+    }
+
+    let name = claim.name();
+    let suggested_mebibytes = needed_bytes.saturating_add(needed_bytes / 4).div_ceil(1 << 20);
+    Err(BackupError::Invalid(format!(
+        "the backup does not fit in volume {name}: run 'skein volume resize {name} {suggested_mebibytes}M' first"
+    )))
+}
+
+/// Gives a replicated source the class of local volumes. Returns a warning if the claim is meant to be replicated.
+fn make_local(
+    view: &View,
+    source: &mut Source,
+    claim: Option<&Object>,
+    (namespace, name): (&str, &str),
+) -> Option<String> {
+    let old_volume = Object(source.objects[0].clone());
+    if replication::is_replicated(&old_volume) {
+        source.objects[0]["spec"]["storageClassName"] = json!(LOCAL_PATH);
+    }
+
+    let label = format!("{namespace}/{name}");
+    let Some(claim) = claim else {
+        return replication::is_replicated(&old_volume).then(|| local_volume_warning(&label, &old_volume));
+    };
+
+    let spec = PersistentVolumeClaim::of(claim).spec();
+    let class = store::get(view, StorageClass::KIND, "", spec.storage_class_name()?)?;
+    let size = spec.resources().requests().quantity("storage").unwrap_or_default();
+    (StorageClass::of(&class).provisioner() == replication::PROVISIONER)
+        .then(|| conversion_hint(&label, class.name(), size))
+}
+
+/// Says that a volume, which was replicated as `old_volume`, is restored as a local one.
+pub(super) fn local_volume_warning(label: &str, old_volume: &Object) -> String {
+    let spec = PersistentVolume::of(old_volume).spec();
+    let class = spec.storage_class_name();
+
+    conversion_hint(label, class, spec.capacity().quantity("storage").unwrap_or_default())
+}
+
+fn conversion_hint(label: &str, class: &str, size: Quantity) -> String {
+    let (namespace, name) = label.split_once('/').unwrap_or(("default", label));
+    let mebibytes = replication::rounded_size(size.units().unsigned_abs()) >> 20;
+
+    format!(
+        "volume {label} is restored as a local volume, with one copy. To replicate it afterwards, run 'skein volume convert -n {namespace} {name} --class {class} --size {mebibytes}M'"
+    )
+}
+
+/// The node of a new volume, and the parent of its directory.
+fn choose_location(
+    view: &View,
+    requested_node: Option<&str>,
+    source: &Source,
+) -> Result<(String, String), BackupError> {
+    let name = requested_node.unwrap_or(&source.node);
+    let is_down = nodes_with_health(view, |health| health != Health::Healthy).iter().any(|down| down == name);
+    let node = if is_down { None } else { store::get(view, Node::KIND, "", name) };
+    let Some(default_directory) = node.as_ref().and_then(|node| node.annotation(VOLUMES_DIR_ANNOTATION))
+    else {
+        return Err(BackupError::Invalid(format!(
+            "{name:.253} is not a ready node: choose another with --node"
+        )));
+    };
+
+    let class = source.objects[0]["spec"]["storageClassName"].as_str().unwrap_or("");
+    let class = store::get(view, StorageClass::KIND, "", class);
+    let class_directory = class.and_then(|class| directory::of_class(StorageClass::of(&class)));
+
+    Ok((name.into(), class_directory.unwrap_or_else(|| default_directory.into())))
+}
+
+/// A volume that waits for the source's data, and its claim: the existing one, or one like the source's.
+fn new_objects(
+    source: &Source,
+    claim: Option<Object>,
+    (namespace, name): (&str, &str),
+    (node, parent): &(String, String),
+) -> [Object; 2] {
+    let [old_volume, old_claim] = &source.objects;
+    let claim = claim.unwrap_or_else(|| {
+        let spec = json!({
+            "accessModes": old_volume["spec"]["accessModes"], "storageClassName": old_volume["spec"]["storageClassName"],
+            "resources": {"requests": old_volume["spec"]["capacity"]},
+        });
+
+        let mut metadata = json!({"namespace": namespace, "name": name});
+        if old_claim["metadata"]["name"] == name {
+            for field in ["labels", "annotations"] {
+                metadata[field] = old_claim["metadata"][field].clone();
+            }
+        }
+
+        Object(
+            json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec}),
+        )
+    });
+
+    let node_selector_term =
+        json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]});
+    let id = clock::uuid();
+
+    let claim_spec = &claim.0["spec"];
+    let mut volume = Object(json!({
+        "apiVersion": "v1", "kind": "PersistentVolume",
+        "metadata": {
+            "name": format!("pvc-{id}"), "finalizers": [DIRECTORY_FINALIZER],
+            "annotations": {"pv.kubernetes.io/provisioned-by": "skein.dev/local-path"},
+        },
+        "spec": {
+            "capacity": {"storage": claim_spec["resources"]["requests"]["storage"]}, "accessModes": claim_spec["accessModes"],
+            "storageClassName": claim_spec["storageClassName"],
+            "persistentVolumeReclaimPolicy": old_volume["spec"]["persistentVolumeReclaimPolicy"],
+            "claimRef": {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": namespace, "name": name},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [node_selector_term]}},
+        },
+    }));
+
+    pending::mark(&mut volume, parent, &id, source.copy.clone());
+    [volume, claim]
+}

@@ -240,7 +240,7 @@ let down = self.hint("down");
             println!("\nThe cluster is ready. Next, as root:");
             println!("  export SKEIN_SOCKET={} && skein get nodes", status.socket.display());
             println!(
-                "  {} >kubeconfig && kubectl --kubeconfig kubeconfig get nodes",
+                "  mkdir -p ~/.kube && {} >~/.kube/testbed && kubectl --kubeconfig ~/.kube/testbed get nodes",
                 self.hint("kubeconfig")
             );
 

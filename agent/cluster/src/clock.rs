@@ -16,6 +16,7 @@
 
 pub mod comparison;
 
+use std::pin::Pin;
 use std::sync::LazyLock;
 
 use jiff::Timestamp;
@@ -67,6 +68,8 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
+    // Otherwise each caller gets its own copy of tokio's task code.
+    let future: Pin<Box<dyn Future<Output = F::Output> + Send>> = Box::pin(future);
     tokio::spawn(future)
 }
 

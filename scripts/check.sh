@@ -35,7 +35,7 @@ select_crate() {
     # Cargo rejects a target that the crate does not have.
     test_scope=(--package "$1" --bins)
     if [ -f "$directory/src/lib.rs" ]; then test_scope+=(--lib); fi
-    for name in "${ROOTLESS_TESTS[@]}"; do
+    for name in "${ROOTLESS_TESTS[@]}" fuzz; do
         if [ -d "$directory/tests/$name" ]; then test_scope+=(--test "$name"); fi
     done
 }

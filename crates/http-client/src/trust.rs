@@ -103,6 +103,16 @@ pub async fn handshake_unverified(stream: TcpStream, host: &str) -> Result<TlsSt
     handshake(stream, host, Trust::any().config()).await.map_err(|error| format!("TLS: {error}"))
 }
 
+/// Path building rejects an unknown self-signed certificate for being a CA's, which hides that it is not trusted.
+fn explain(error: Error) -> Error {
+    // rustls passes this error of webpki on without a type of its own.
+    if !error.to_string().contains("CaUsedAsEndEntity") {
+        return error;
+    }
+
+    Error::General("the server's certificate is not trusted: configure that certificate as the CA".into())
+}
+
 fn verify_dates(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), CertificateError> {
     let (_, parsed) =
         x509_parser::parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
@@ -145,7 +155,8 @@ impl ServerCertVerifier for Trust {
                 intermediates,
                 now,
                 algorithms,
-            )?;
+            )
+            .map_err(explain)?;
         }
 
         verify_server_name(&parsed, name)?;
@@ -232,6 +243,17 @@ mod tests {
         assert!(accepts(&trust, signed.der(), NAME, IN_TIME));
         assert!(!accepts(&trust, signed.der(), "c.b.svc", IN_TIME));
         assert!(!accepts(&trust, signed.der(), NAME, TOO_LATE));
+    }
+
+    #[test]
+    fn an_unknown_self_signed_certificate_gets_a_remedy() {
+        let trust = Trust::only(vec![self_signed("ca.test").der().clone()]);
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(IN_TIME));
+        let result =
+            trust.verify_server_cert(self_signed(NAME).der(), &[], &NAME.try_into().unwrap(), &[], now);
+
+        let message = result.unwrap_err().to_string();
+        assert!(message.contains("is not trusted: configure"), "{message}");
     }
 
     #[test]

@@ -5,9 +5,16 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::support::cases::{cases, run_in_order};
 use crate::support::world::{World, web_deployment};
 
 const RUN_COMMAND: &str = "skein chaos run /srv/scenario.yaml --directory /srv/report";
+const CONFIRMED_RUN: &str = "skein chaos run /srv/scenario.yaml --directory /srv/report --yes";
+
+const EXAMPLE: &str = include_str!("../../../../examples/drills/kill-leader.yaml");
+/// It lasts longer than any test, unless something ends it.
+const LONG_ISOLATION: &str =
+    "probes: [{command: 'true'}]\nduration: 10m\ntimeline:\n- {at: 0s, do: isolate follower}\n";
 
 struct ScenarioRunner<'w> {
     world: &'w World,
@@ -16,6 +23,10 @@ struct ScenarioRunner<'w> {
 }
 
 impl ScenarioRunner<'_> {
+    fn on_leader(world: &World) -> ScenarioRunner<'_> {
+        ScenarioRunner { world, node: world.leader(0).unwrap() }
+    }
+
     fn write(&self, name: &str, text: &str) {
         fs::write(self.world.host(self.node).srv_path().join(name), text).unwrap();
     }
@@ -53,6 +64,12 @@ impl ScenarioRunner<'_> {
         events.iter().filter(|event| event["kind"] == kind).map(|event| event["text"].clone()).collect()
     }
 
+    /// Returns the state that a run must restore.
+    fn enable_drills(&self) -> String {
+        self.world.run(self.node, &["skein", "chaos", "enable"]);
+        self.cluster_state()
+    }
+
     /// No drill is running, and the objects are those of before.
     fn cluster_state(&self) -> String {
         let line =
@@ -63,13 +80,7 @@ impl ScenarioRunner<'_> {
 
 #[test]
 fn scenario_runs_drills_checks_budgets_and_cleans_up() {
-    let world = World::cluster(3, "scenario-drills");
-    // The command runs on the node that is the leader at the time, or on another.
-    let runner_on = |is_leader: bool| {
-        let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_owned();
-        let node = (0..3).find(|index| (world.host(*index).name() == leader) == is_leader).unwrap();
-        (ScenarioRunner { world: &world, node }, leader)
-    };
+    let world = &World::cluster(3, "scenario-drills");
 
     world.run(0, &["skein", "tag", "small:1", "busybox:1.37"]);
     world.apply(0, &web_deployment("shop", 3));
@@ -77,7 +88,7 @@ fn scenario_runs_drills_checks_budgets_and_cleans_up() {
 
     let config = |key: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c"}, "data": {key: "1"}});
     let kubeconfig = world.run(0, &["skein", "kubeconfig"]);
-    for runner in (0..3).map(|node| ScenarioRunner { world: &world, node }) {
+    for runner in (0..3).map(|node| ScenarioRunner { world, node }) {
         runner.write("web.yaml", include_str!("../../../../examples/drills/web.yaml"));
         runner.write("shop.yaml", &web_deployment("shop", 1).to_string());
         runner.write("old.yaml", &config("old").to_string());
@@ -85,27 +96,39 @@ fn scenario_runs_drills_checks_budgets_and_cleans_up() {
         runner.write("kubeconfig", &kubeconfig);
     }
 
-    let example = include_str!("../../../../examples/drills/kill-leader.yaml");
-    let confirmed_run = format!("{RUN_COMMAND} --yes");
+    run_in_order(cases![
+        run_is_refused_until_drills_are_enabled(world),
+        dry_and_refused_runs_change_nothing(world),
+        remote_run_passes_within_its_budget(world),
+        run_on_its_own_target_exceeds_its_budget(world),
+        failed_step_ends_the_run(world),
+        interrupt_ends_the_run(world),
+    ]);
+}
 
-    // Refused runs and a dry run change nothing.
-    let (runner, _) = runner_on(true);
-    assert!(runner.expect(2, &confirmed_run, example).contains("skein chaos enable"));
+fn run_is_refused_until_drills_are_enabled(world: &World) {
+    let runner = ScenarioRunner::on_leader(world);
+    assert!(runner.expect(2, CONFIRMED_RUN, EXAMPLE).contains("skein chaos enable"));
+}
 
-    world.run(0, &["skein", "chaos", "enable"]);
-    let initial_state = runner.cluster_state();
+fn dry_and_refused_runs_change_nothing(world: &World) {
+    let runner = ScenarioRunner::on_leader(world);
+    let initial_state = runner.enable_drills();
+
     assert!(
         runner
-            .expect(0, &format!("{RUN_COMMAND} --dry-run"), example)
+            .expect(0, &format!("{RUN_COMMAND} --dry-run"), EXAMPLE)
             .contains("create namespace/chaos-example")
     );
-    assert!(runner.expect(2, RUN_COMMAND, example).contains("--yes"));
+    assert!(runner.expect(2, RUN_COMMAND, EXAMPLE).contains("--yes"));
 
-    let refusal = runner.expect(2, &confirmed_run, "probes: [dns: shop]\nmanifests: [shop.yaml]");
+    let refusal = runner.expect(2, CONFIRMED_RUN, "probes: [dns: shop]\nmanifests: [shop.yaml]");
     assert!(refusal.contains("scenario.yaml:2: ") && refusal.contains("already exists"), "{refusal}");
     assert_eq!(runner.cluster_state(), initial_state);
+}
 
-    // As from a laptop. One application is the run's own, and the other already runs.
+/// As from a laptop. One application is the run's own, and the other already runs.
+fn remote_run_passes_within_its_budget(world: &World) {
     let within_budget = "manifests: [web.yaml, old.yaml]
 probes:
   - {http: 'http://any-node:30089/', expect: hello from web}
@@ -119,14 +142,22 @@ timeline:
 duration: 10s
 budget: 60s";
 
-    let (runner, leader) = runner_on(false);
-    runner.expect(0, &format!("{confirmed_run} --kubeconfig /srv/kubeconfig"), within_budget);
+    let runner = ScenarioRunner { world, node: world.follower() };
+    let initial_state = runner.enable_drills();
+    let leader = world.host(world.leader(0).unwrap()).name();
+
+    runner.expect(0, &format!("{CONFIRMED_RUN} --kubeconfig /srv/kubeconfig"), within_budget);
     assert_eq!(runner.events("fault"), [format!("kill {leader}")]);
     assert!(runner.events("leader").len() >= 2 && runner.report()["passed"] == true);
     assert_eq!(runner.cluster_state(), initial_state);
+}
 
-    // On the target itself. The drill outlasts the timeline, so its end cannot hide the outage.
-    let (runner, leader) = runner_on(true);
+/// The drill outlasts the timeline, so its end cannot hide the outage.
+fn run_on_its_own_target_exceeds_its_budget(world: &World) {
+    let runner = ScenarioRunner::on_leader(world);
+    let initial_state = runner.enable_drills();
+
+    let leader = world.host(runner.node).name();
     let over_budget = format!(
         "manifests: [web.yaml]
 probes:
@@ -136,26 +167,33 @@ timeline: [{{at: 1s, do: kill leader}}]
 duration: 2s"
     );
 
-    assert!(runner.expect(1, &confirmed_run, &over_budget).contains("which may be a target"));
+    assert!(runner.expect(1, CONFIRMED_RUN, &over_budget).contains("which may be a target"));
     assert_eq!(runner.failed_checks(), ["budget:api"]);
     assert_eq!(runner.cluster_state(), initial_state);
+}
 
-    // A failed step ends the run.
-    let command = "probes: [{command: 'true'}]\nduration: 10m\ntimeline:\n- {at: 0s, do: isolate follower}\n";
+fn failed_step_ends_the_run(world: &World) {
+    let runner = ScenarioRunner::on_leader(world);
+    let initial_state = runner.enable_drills();
+
     runner.expect(
         1,
-        &confirmed_run,
-        &format!("{command}- {{at: 1s, do: skein get pod missing}}\n- {{at: 2s, do: heal}}"),
+        CONFIRMED_RUN,
+        &format!("{LONG_ISOLATION}- {{at: 1s, do: skein get pod missing}}\n- {{at: 2s, do: heal}}"),
     );
 
     assert_eq!((runner.failed_checks(), runner.events("repair").len()), (vec![json!("steps")], 0));
     assert_eq!(runner.cluster_state(), initial_state);
+}
 
-    // So does SIGINT, with exit code 130.
+fn interrupt_ends_the_run(world: &World) {
+    let runner = ScenarioRunner::on_leader(world);
+    let initial_state = runner.enable_drills();
+
     let interrupt = format!(
-        "{confirmed_run} >/srv/out & until grep -q ' fault ' /srv/out; do sleep 0.1; done; kill -INT $!; wait $!"
+        "{CONFIRMED_RUN} >/srv/out & until grep -q ' fault ' /srv/out; do sleep 0.1; done; kill -INT $!; wait $!"
     );
-    runner.expect(130, &interrupt, &command.replace("isolate", "stop-agent"));
+    runner.expect(130, &interrupt, &LONG_ISOLATION.replace("isolate", "stop-agent"));
     assert_eq!(runner.report()["interrupted"], true);
     assert_eq!(runner.cluster_state(), initial_state);
 }

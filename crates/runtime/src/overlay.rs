@@ -8,7 +8,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use nix::errno::Errno;
-use nix::mount::{MsFlags, mount, umount};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use parking_lot::Mutex;
 
@@ -85,7 +85,9 @@ fn mount_and_change(directory: &Path) -> io::Result<()> {
     overlay.mount(Path::new("root"))?;
 
     let result = replace_directory();
-    umount("root")?;
+
+    // A process that another thread is starting holds copies of our descriptors, so the mount may still be busy.
+    umount2("root", MntFlags::MNT_DETACH)?;
     result
 }
 

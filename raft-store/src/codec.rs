@@ -112,12 +112,18 @@ pub(crate) fn shared_bytes<D: Decoder>(decoder: &mut D) -> Result<Arc<[u8]>, Dec
     let length = usize::try_from(length).map_err(|_| DecodeError::OutsideUsizeRange(length))?;
     decoder.claim_container_read::<u8>(length)?;
 
-    let mut bytes: Arc<[u8]> = std::iter::repeat_n(0, length).collect();
+    let mut bytes = zeroed(length);
     if let Some(bytes) = Arc::get_mut(&mut bytes) {
         decoder.reader().read(bytes)?;
     }
 
     Ok(bytes)
+}
+
+/// Not generic, so that it is compiled with this crate's optimization. Otherwise a debug build makes two calls per byte.
+#[inline(never)]
+fn zeroed(length: usize) -> Arc<[u8]> {
+    std::iter::repeat_n(0, length).collect()
 }
 
 /// Decodes all of `bytes`, allocating at most `LIMIT` bytes for the lengths that the input declares.

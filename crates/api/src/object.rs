@@ -10,7 +10,10 @@ pub struct Object(pub Value);
 impl Object {
     /// Reads a stored document. Fails on bytes that are not a JSON object.
     pub fn from_slice(bytes: &[u8]) -> Result<Object, serde_json::Error> {
-        let map: Map<String, Value> = serde_json::from_slice(bytes)?;
+        let text = str::from_utf8(bytes).map_err(<serde_json::Error as serde::de::Error>::custom)?;
+
+        // Unlike `serde_json::from_slice`, this is compiled in serde_json, which debug builds optimize.
+        let map: Map<String, Value> = text.parse()?;
         Ok(Object(Value::Object(map)))
     }
 

@@ -1,6 +1,7 @@
 //! The keyring: only voters can decrypt it, its keys are never on disk in plain text, and any leader can sign certificates.
 
 use std::collections::BTreeSet;
+use std::io::BufRead;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -96,23 +97,19 @@ fn collect_files(directory: &Path, paths: &mut Vec<PathBuf>) {
 fn read_without_padding(path: &Path) -> Option<Vec<u8>> {
     // Sockets and deleted files are skipped.
     let bytes = std::fs::read(path).ok()?;
-    Some(
-        bytes
-            .chunks(4096)
-            .filter(|chunk| chunk[1..] != chunk[..chunk.len() - 1])
-            .flatten()
-            .copied()
-            .collect(),
-    )
+    let blocks: Vec<&[u8]> =
+        bytes.chunks(4096).filter(|block| block[1..] != block[..block.len() - 1]).collect();
+    Some(blocks.concat())
 }
 
-fn contains_bytes(bytes: &[u8], needle: &[u8]) -> bool {
-    let mut from = 0;
-    while let Some(at) = bytes[from..].iter().position(|byte| *byte == needle[0]) {
-        if bytes[from + at..].starts_with(needle) {
+fn contains_bytes(mut bytes: &[u8], needle: &[u8]) -> bool {
+    assert!(needle.len() > 1);
+
+    // Unlike an iterator, this search is optimized even in a debug build.
+    while bytes.skip_until(needle[0]).unwrap() > 0 {
+        if bytes.starts_with(&needle[1..]) {
             return true;
         }
-        from += at + 1;
     }
 
     false

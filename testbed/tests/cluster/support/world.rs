@@ -125,7 +125,7 @@ impl World {
 
     /// Polls a condition. On a timeout, the test fails with the end of every agent's log.
     pub fn until(&self, what: &str, mut condition: impl FnMut() -> bool) {
-        let outcome = testbed::clock::poll(TIMEOUT, Duration::from_millis(30), || condition().then_some(()));
+        let outcome = testbed::clock::poll_with_back_off(TIMEOUT, || condition().then_some(()));
         if outcome.is_none() {
             let logs: Vec<String> = self
                 .testbed

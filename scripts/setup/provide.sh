@@ -41,11 +41,11 @@ for purpose in "$@"; do
             cargo_tool cargo-nextest "$NEXTEST" || fail "cargo-nextest could not be built"
             ;;
         # Unoptimized, these are built in half the time and are still fast enough.
-        lint) cargo_tool cargo-deny "$DENY" --no-default-features --debug || fail "cargo-deny could not be built" ;;
+        lint) prebuilt_cargo_tool cargo-deny "$DENY" --no-default-features --debug || fail "cargo-deny could not be built" ;;
         package) cargo_tool cargo-deb "$DEB" --no-default-features --debug || fail "cargo-deb could not be built" ;;
         fuzz) cargo_tool cargo-fuzz "$FUZZ" --debug || fail "cargo-fuzz could not be built" ;;
         amd64 | arm64) cross_toolchain "$purpose" ;;
-        docs) provide_mdbook ;;
+        docs) prebuilt_cargo_tool mdbook "$MDBOOK" --no-default-features --features search --debug || fail "mdBook could not be built" ;;
         parity-docker | bench-swarm) provide_dockerd ;;
         clients) other_clients ;;
         programs) third_party_programs ;;

@@ -3,7 +3,7 @@
 
 # Versions that were seen to work together. The compiler's is in rust-toolchain.toml.
 NEXTEST=0.9.143
-DENY=0.20.2
+DENY=0.19.0
 DEB=3.8.0
 FUZZ=0.13.2
 MDBOOK=0.5.2
@@ -88,15 +88,16 @@ provide_kubectl() {
     kubectl version --client >/dev/null || fail "$tools/bin/kubectl does not run: remove it, and put another kubectl on PATH"
 }
 
-# Takes conda-forge's build if it can, which saves minutes of compiling.
-provide_mdbook() {
-    have mdbook && return 0
+# Like cargo_tool, but takes conda-forge's build if it can, which saves minutes of compiling.
+prebuilt_cargo_tool() {
+    local name=$1 version=$2
+    have "$name" && return 0
 
     # In a subshell, because conda_forge exits if the package does not exist for this architecture.
-    if have micromamba && (conda_forge tools/mdbook "mdbook=$MDBOOK"); then
-        ln -sf ../mdbook/bin/mdbook "$tools/bin/mdbook"
+    if have micromamba && (conda_forge "tools/$name" "$name=$version"); then
+        ln -sf "../$name/bin/$name" "$tools/bin/$name"
     else
-        cargo_tool mdbook "$MDBOOK" --no-default-features --features search --debug || fail "mdBook could not be built"
+        cargo_tool "$@"
     fi
 }
 

@@ -19,6 +19,7 @@ use crate::routes::{Backend, BackendId, Handler, Lookup, Route, Routes, Scope, S
 use crate::settings::{Protocol, Settings};
 use crate::split::Split;
 use crate::target::canonical;
+use crate::totals::Counter;
 use crate::{certificates, rewrite};
 use annotations::Annotations;
 
@@ -229,8 +230,9 @@ impl Compiler<'_> {
             }
         }
 
-        let owner = format!("{}/{}", self.ingress.namespace(), self.ingress.name()).into();
-        Route { owner, scope: Scope::Ingress, path, conditions: Conditions::default(), handler }
+        let owner: Arc<str> = format!("{}/{}", self.ingress.namespace(), self.ingress.name()).into();
+        let counter = Counter::of(&owner);
+        Route { owner, counter, scope: Scope::Ingress, path, conditions: Conditions::default(), handler }
     }
 }
 

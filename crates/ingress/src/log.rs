@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::clock;
+use crate::totals::{Counter, UNROUTED};
 
 const MAX_PENDING_BYTES: usize = 16 << 20;
 /// nginx's status code for a client that disconnected before the response.
@@ -55,7 +56,8 @@ pub struct Entry {
     host: Option<HeaderValue>,
     pub status: u16,
     pub bytes: usize,
-    pub owner: Option<Arc<str>>,
+    /// That of the matching route.
+    pub counter: Option<Arc<Counter>>,
     pub endpoint: Option<Arc<str>>,
 }
 
@@ -73,7 +75,7 @@ impl Entry {
             host,
             status: CLIENT_CLOSED_REQUEST,
             bytes: 0,
-            owner: None,
+            counter: None,
             endpoint: None,
         })
     }
@@ -90,12 +92,12 @@ impl Drop for Entry {
         let referer = escaped(self.referer.as_ref());
         let agent = escaped(self.user_agent.as_ref());
         let host = escaped(self.host.as_ref());
-        let owner = self.owner.as_deref().unwrap_or("-");
+        let owner = self.counter.as_ref().map_or("-", |counter| &counter.owner);
         let endpoint = self.endpoint.as_deref().unwrap_or("-");
         let path = uri.path_and_query().map_or("-", |path| path.as_str()).as_bytes().escape_ascii();
 
         let elapsed = self.started.elapsed();
-        crate::totals::count_request(self.owner.as_deref().unwrap_or(""), *status, elapsed);
+        self.counter.as_ref().unwrap_or(&UNROUTED).count_request(*status, elapsed);
 
         let mut line_tail = Vec::with_capacity(256);
         let millis = elapsed.as_millis() as u64;

@@ -192,7 +192,7 @@ impl Proxy {
         let host_groups = self.table().select(&host);
         let request_key = RequestKey { host: &host, port: client.port, path: &path, head };
         let found = host_groups.find(&request_key).ok_or(StatusCode::NOT_FOUND)?;
-        entry.owner = Some(found.route.owner.clone());
+        entry.counter = Some(found.route.counter.clone());
 
         let handler = found.route.handler.as_ref().map_err(|status| *status)?;
         if let Some(response) = exchange.check_access(&handler.settings, host_groups.has_tls()).await {

@@ -17,6 +17,7 @@ use crate::certificates;
 use crate::matching::{Conditions, PathMatch, RequestKey};
 use crate::settings::{Protocol, Settings};
 use crate::split::{Canary, Split};
+use crate::totals::Counter;
 
 /// Looks up a Secret or a ConfigMap by namespace and name, or returns an error message.
 pub type Lookup<'a> = dyn FnMut(&Kind, &str, &str) -> Result<Object, String> + 'a;
@@ -57,6 +58,7 @@ pub enum Scope {
 pub struct Route {
     /// The `NAMESPACE/NAME` of the object that defines it.
     pub owner: Arc<str>,
+    pub(crate) counter: Arc<Counter>,
     pub(crate) scope: Scope,
     pub(crate) path: PathMatch,
     pub(crate) conditions: Conditions,

@@ -1,15 +1,17 @@
 //! Counts the requests of each Ingress, for the agent's metrics.
+//!
+//! A counter belongs to its routes and to their requests in flight, so its series end with the last of them.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// The limit on names, because deleted Ingresses are never removed. Any beyond it are counted under the empty
-/// name, like requests that match no Ingress.
-const MAX_NAMES: usize = 2000;
+static COUNTERS: Mutex<BTreeMap<String, Weak<Counter>>> = Mutex::new(BTreeMap::new());
 
-static TOTALS: Mutex<BTreeMap<String, Totals>> = Mutex::new(BTreeMap::new());
+/// The requests that match no route. Its name is empty.
+pub(crate) static UNROUTED: LazyLock<Arc<Counter>> = LazyLock::new(|| Counter::of(""));
 
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Totals {
@@ -18,18 +20,73 @@ pub struct Totals {
     pub time: Duration,
 }
 
-/// The totals since the process started, by `NAMESPACE/NAME`.
+/// The totals of the existing objects that have had a request, by `NAMESPACE/NAME`.
 pub fn totals() -> BTreeMap<String, Totals> {
-    TOTALS.lock().clone()
+    // Dropping a counter takes the lock, so none may be dropped while it is held.
+    let counters: Vec<Arc<Counter>> = COUNTERS.lock().values().filter_map(Weak::upgrade).collect();
+
+    counters.iter().filter_map(|counter| Some((counter.owner.clone(), (*counter.totals.lock())?))).collect()
 }
 
-pub(crate) fn count_request(ingress: &str, status: u16, time: Duration) {
-    let mut by_ingress = TOTALS.lock();
-    let new_name = if by_ingress.len() < MAX_NAMES { ingress } else { "" };
-    let totals = match by_ingress.get_mut(ingress) {
-        Some(totals) => totals,
-        None => by_ingress.entry(new_name.into()).or_default(),
-    };
-    totals.by_class[usize::from(status / 100).min(5)] += 1;
-    totals.time += time;
+pub struct Counter {
+    /// The `NAMESPACE/NAME` of an Ingress or a Gateway's route.
+    pub owner: String,
+    /// `None` until the first request.
+    totals: Mutex<Option<Totals>>,
+}
+
+impl Counter {
+    /// Routes are compiled while those that they replace still exist, so a change does not reset the count.
+    pub fn of(owner: &str) -> Arc<Counter> {
+        let mut counters = COUNTERS.lock();
+        if let Some(existing) = counters.get(owner).and_then(Weak::upgrade) {
+            return existing;
+        }
+
+        let counter = Arc::new(Counter { owner: owner.into(), totals: Mutex::default() });
+        counters.insert(owner.into(), Arc::downgrade(&counter));
+        counter
+    }
+
+    pub fn count_request(&self, status: u16, time: Duration) {
+        let mut totals = self.totals.lock();
+        let totals = totals.get_or_insert_default();
+
+        totals.by_class[usize::from(status / 100).min(5)] += 1;
+        totals.time += time;
+    }
+}
+
+impl Drop for Counter {
+    fn drop(&mut self) {
+        let mut counters = COUNTERS.lock();
+
+        // Another thread may already have registered a successor.
+        if counters.get(&self.owner).is_some_and(|counter| counter.strong_count() == 0) {
+            counters.remove(&self.owner);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn count_survives_a_change_and_ends_with_the_last_route() {
+        let name = "totals/shop";
+        let successes = || totals().get(name).map(|totals| totals.by_class[2]);
+
+        let old = Counter::of(name);
+        assert_eq!(successes(), None);
+        old.count_request(200, Duration::ZERO);
+
+        let new = Counter::of(name);
+        drop(old);
+        new.count_request(204, Duration::ZERO);
+        assert_eq!(successes(), Some(2));
+
+        drop(new);
+        assert!(!COUNTERS.lock().contains_key(name));
+    }
 }

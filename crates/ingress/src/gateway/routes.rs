@@ -12,6 +12,7 @@ use super::{GatewayPlan, Inputs, ListenerPlan, Problem, Reason, permitted_namesp
 use crate::routes::{Backend, Handler, Route, Routes, Scope, ServicePort};
 use crate::settings::Protocol;
 use crate::split::{Share, Split};
+use crate::totals::Counter;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ListenerId {
@@ -180,6 +181,7 @@ impl RoutePlan {
                 for (path, conditions) in &rule.matches {
                     let route = Route {
                         owner: owner.clone(),
+                        counter: Counter::of(&owner),
                         scope: scope.clone(),
                         path: path.clone(),
                         conditions: conditions.clone(),

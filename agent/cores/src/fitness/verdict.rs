@@ -249,7 +249,8 @@ fn network_faults(nodes: &BTreeMap<NodeId, Observation>) -> BTreeMap<NodeId, Cau
     };
 
     let mut faults = BTreeMap::new();
-    for (id, node) in &reporters {
+    // An exempt node's symptoms are known to be false, and must not outvote the fault of another.
+    for (id, node) in reporters.iter().filter(|(_, node)| !node.is_exempt) {
         if node.has_failing_rules {
             faults.insert(**id, Cause::RulesNotApplied);
         } else if node.is_blocked {

@@ -332,6 +332,17 @@ fn an_exempt_node_is_fit_at_once() {
     assert_eq!(model.seconds_until(1, None), 1);
 }
 
+#[test]
+fn an_exempt_node_does_not_hide_the_fault_of_another() {
+    let mut model = Model::with_nodes(3);
+    model.nodes[0].observation.is_blocked = true;
+    model.nodes[0].observation.is_exempt = true;
+    model.nodes[1].observation.has_failing_rules = true;
+
+    model.run(60);
+    assert_eq!(model.changes, [(1, Some(Cause::RulesNotApplied))]);
+}
+
 /// What a node of the simulation suffers from.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Fault {

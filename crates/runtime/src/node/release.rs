@@ -28,14 +28,28 @@ impl Runtime {
 
 /// The caller must hold the pod's lock, or otherwise have exclusive access to the pod.
 pub(super) async fn release(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -> Result<(), SandboxError> {
-    files::replace(&pod.paths.released_marker(), b"", 0o600)
-        .map_err(failed_to(uid, "mark it as terminated"))?;
+    let write_marker = || files::replace(&pod.paths.released_marker(), b"", 0o600);
+    let marker_error = || failed_to(uid, "mark it as terminated");
+
+    let is_marked = match write_marker() {
+        Ok(()) => true,
+        // The pod may have been evicted for filling the disk, and only its release frees that.
+        Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+            false
+        }
+        Err(error) => return Err(marker_error()(error)),
+    };
+
     stop_shim(inner, pod, uid).await?;
     adopt::record_missing_exits(inner, pod, uid);
 
     let task_inner = Arc::clone(inner);
     let task_uid = uid.clone();
     blocking(move || free_resources(&task_inner, &task_uid)).await?;
+
+    if !is_marked {
+        write_marker().map_err(marker_error())?;
+    }
     pod.set_released(true);
 
     Ok(())

@@ -217,6 +217,8 @@ pub struct Images {
     pub digest_cache: images::build::DigestCache,
     /// Shared by builds, whose blobs are not recorded yet, and held exclusively by garbage collection.
     pub build_lock: tokio::sync::RwLock<()>,
+    /// One garbage collection at a time.
+    pub(crate) collection_lock: tokio::sync::Mutex<()>,
 }
 
 impl Images {
@@ -231,6 +233,7 @@ impl Images {
             catalog,
             digest_cache: Default::default(),
             build_lock: Default::default(),
+            collection_lock: Default::default(),
         }
     }
 }

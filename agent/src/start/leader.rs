@@ -38,6 +38,7 @@ pub async fn run(
                 () = clock_check::lead(cluster) => {}
                 () = announcement::announce(cluster) => {}
                 () = images::copies::repair::run_on_leader(&images) => {}
+                () = images::build_cache::expire(&cluster.store) => {}
                 () = history::run(cluster, epoch) => {}
                 () = autoscaler::run(&monitor, &images.objects) => {}
                 () = consistency::run(cluster) => {}

@@ -6,25 +6,26 @@
 pub(crate) mod archive;
 mod blob;
 mod create;
+mod garbage;
 mod save;
 mod unpack;
 mod upload;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
 use crate::manifest::ManifestError;
 use crate::{Digest, ImageConfig, Manifest, files, manifest};
 pub use archive::{ArchiveError, Loaded};
 pub use blob::{Ingest, PutError};
 pub use create::Layer;
+pub use garbage::Collected;
 pub use save::{ImageToSave, PlannedArchive};
 pub(crate) use unpack::StagedTree;
 pub use unpack::UnpackError;
@@ -38,15 +39,6 @@ pub struct StoreError {
     source: io::Error,
 }
 
-/// What garbage collection removed.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Collected {
-    pub blobs: Vec<Digest>,
-    /// The names of the layers' directories.
-    pub layers: Vec<String>,
-    pub bytes: u64,
-}
-
 #[derive(Debug)]
 pub struct ImageStore {
     blobs: PathBuf,
@@ -56,6 +48,10 @@ pub struct ImageStore {
     /// One lock per layer, so that concurrent requests for a layer unpack it once and do not block other
     /// layers.
     unpacking: Mutex<BTreeMap<Digest, Arc<Mutex<()>>>>,
+    /// Shared while layers are looked up or unpacked, and exclusive while unused ones are moved away.
+    layer_access: RwLock<()>,
+    /// Shared while a blob is renewed, and exclusive from checking a blob's age until it is moved away.
+    blob_access: RwLock<()>,
 }
 
 impl ImageStore {
@@ -68,6 +64,8 @@ impl ImageStore {
             staging: data.join("staging"),
             next_staging_id: AtomicU64::new(0),
             unpacking: Mutex::default(),
+            layer_access: RwLock::default(),
+            blob_access: RwLock::default(),
         };
 
         files::remove_tree(&store.staging).map_err(store_error("clear", &store.staging))?;
@@ -85,6 +83,8 @@ impl ImageStore {
     /// Returns whether the blob exists, and resets its age for [`Self::collect_garbage`].
     pub fn renew(&self, digest: &Digest) -> bool {
         let path = self.blob_path(digest);
+        let _shared = self.blob_access.read();
+
         // Setting any attribute updates the file's ctime.
         fs::metadata(&path).and_then(|file| fs::set_permissions(&path, file.permissions())).is_ok()
     }
@@ -156,67 +156,6 @@ impl ImageStore {
         bytes.map_err(|source| ManifestError::Unreadable { digest: *digest, source })
     }
 
-    /// Removes the blobs and layers that no live manifest needs. Anything younger than `min_age` is kept,
-    /// because it may belong to a load or pull in progress. `now` is Unix time in seconds.
-    pub fn collect_garbage(
-        &self,
-        live: &BTreeSet<Digest>,
-        min_age: Duration,
-        now: i64,
-    ) -> Result<Collected, StoreError> {
-        let (live_blobs, live_layers) = self.live_blobs_and_layers(live);
-        let mut collected = Collected::default();
-        for (digest, size) in self.list()? {
-            if !live_blobs.contains(&digest) && is_older(&self.blob_path(&digest), min_age, now) {
-                self.remove(&digest)?;
-                collected.blobs.push(digest);
-                collected.bytes += size;
-            }
-        }
-
-        for name in files::names(&self.blobs).map_err(store_error("list", &self.blobs))? {
-            let quarantined =
-                name.strip_suffix(blob::QUARANTINE_SUFFIX).and_then(|hex| Digest::from_hex(hex).ok());
-            if quarantined.is_some_and(|digest| !live_blobs.contains(&digest)) {
-                let path = self.blobs.join(name);
-                files::remove_file(&path).map_err(store_error("remove", &path))?;
-            }
-        }
-
-        for name in files::names(&self.layers).map_err(store_error("list", &self.layers))? {
-            let layer = self.layers.join(&name);
-            if !live_layers.contains(&name) && is_older(&layer, min_age, now) {
-                self.remove_layer(&layer)?;
-                collected.layers.push(name);
-            }
-        }
-
-        Ok(collected)
-    }
-
-    /// An unreadable manifest protects only itself. The error is reported when the image is used.
-    fn live_blobs_and_layers(&self, live: &BTreeSet<Digest>) -> (BTreeSet<Digest>, BTreeSet<String>) {
-        let mut blobs = live.clone();
-        let mut layers = BTreeSet::new();
-        for digest in live {
-            let Ok(manifest) = self.manifest(digest) else { continue };
-            blobs.extend(manifest.blobs().map(|blob| blob.digest));
-            if let Ok(config) = self.config(&manifest) {
-                layers.extend(unpack::layer_ids(&config.diff_ids).flat_map(|ids| ids.names()));
-            }
-        }
-
-        (blobs, layers)
-    }
-
-    /// Renames the layer before deleting it, so that a crash cannot leave a partial layer under its name.
-    fn remove_layer(&self, layer: &Path) -> Result<(), StoreError> {
-        let staging = self.staging_path();
-        fs::rename(layer, &staging).map_err(store_error("remove layer", layer))?;
-        crate::durable::sync_parent(layer).map_err(store_error("remove layer", layer))?;
-        files::remove_tree(&staging).map_err(store_error("remove", &staging))
-    }
-
     fn blob_path(&self, digest: &Digest) -> PathBuf {
         self.blobs.join(digest.hex())
     }
@@ -230,11 +169,4 @@ impl ImageStore {
 fn store_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StoreError {
     let path = path.to_owned();
     move |source| StoreError { action, path, source }
-}
-
-fn is_older(path: &Path, min_age: Duration, now: i64) -> bool {
-    use std::os::unix::fs::MetadataExt;
-    let Ok(metadata) = fs::symlink_metadata(path) else { return false };
-    let age = now - metadata.ctime();
-    age >= i64::try_from(min_age.as_secs()).unwrap_or(i64::MAX)
 }

@@ -16,6 +16,7 @@ mod exec;
 mod exec_files;
 mod executable;
 mod file_system;
+mod garbage;
 mod image_volumes;
 mod late_mounts;
 mod leases;
@@ -34,7 +35,7 @@ mod tmpfs;
 mod volume_files;
 pub(crate) mod volumes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -70,9 +71,8 @@ use crate::logs::{LogError, LogOptions, LogReceiver};
 use crate::paths::{GuardPaths, Paths};
 use crate::shim::guard;
 use crate::state::{ContainerStatus, Event, PodState};
-use images::Digest;
 use images::files;
-use images::{Collected, ImageStore, StoreError};
+use images::{ImageStore, StoreError};
 use pod::Pod;
 
 #[derive(Clone, Debug)]
@@ -264,23 +264,6 @@ impl Runtime {
         };
 
         crate::logs::read(log_paths, options, is_finished)
-    }
-
-    /// Collects the image store's garbage, keeping the images of local containers that may run again, and of
-    /// their volumes.
-    pub async fn collect_garbage(
-        &self,
-        mut live_images: BTreeSet<Digest>,
-        min_age: Duration,
-    ) -> Result<Collected, StoreError> {
-        let states = self.inner.all_pods().into_iter().map(|pod| pod.state()).filter(|state| !state.released);
-        for state in states {
-            live_images.extend(state.containers.iter().map(|container| container.image));
-            live_images.extend(state.spec.volume_images.into_values());
-        }
-
-        let images = Arc::clone(&self.inner.images);
-        blocking(move || images.collect_garbage(&live_images, min_age, crate::clock::wall().seconds())).await
     }
 }
 

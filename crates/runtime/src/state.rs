@@ -133,18 +133,34 @@ pub enum Event {
     },
 }
 
-/// The bytes that a pod's ephemeral files take on disk.
+/// The space that some files take on disk.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct DiskUsage {
+    pub bytes: u64,
+    pub inodes: u64,
+}
+
+impl std::iter::Sum for DiskUsage {
+    fn sum<I: Iterator<Item = DiskUsage>>(parts: I) -> DiskUsage {
+        parts.fold(DiskUsage::default(), |sum, part| DiskUsage {
+            bytes: sum.bytes + part.bytes,
+            inodes: sum.inodes + part.inodes,
+        })
+    }
+}
+
+/// The space that a pod's ephemeral files take on disk.
 #[derive(Clone, Debug, Default)]
 pub struct StorageUsage {
     pub containers: Vec<ContainerStorage>,
     /// All `emptyDir` volumes together.
-    pub volumes: u64,
+    pub volumes: DiskUsage,
 }
 
-/// The bytes of one container's writable layer and logs.
+/// The space of one container's writable layer and logs.
 #[derive(Clone, Debug)]
 pub struct ContainerStorage {
     pub name: ContainerName,
-    pub layer: u64,
-    pub logs: u64,
+    pub layer: DiskUsage,
+    pub logs: DiskUsage,
 }

@@ -22,6 +22,7 @@ const RECORD_PREFIX: &str = "build/";
 const DAY_SECONDS: i64 = 86_400;
 /// Counted from a record's last use.
 const LIFETIME: Duration = Duration::from_secs(14 * DAY_SECONDS as u64);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
 
 #[derive(Serialize, Deserialize)]
 struct Record {
@@ -59,6 +60,18 @@ pub async fn put(store: &Store, key: &Digest, step_result: StepResult) {
 pub fn blobs(view: &View) -> Vec<Digest> {
     let records = view.prefix(RECORD_PREFIX.as_bytes(), None).filter_map(read_json::<Record>);
     records.filter_map(|record| Some(record.made.layer?.blob)).collect()
+}
+
+/// Runs while this node is the leader. The records' TTL is not enough, because every election restarts it.
+pub async fn expire(store: &Store) {
+    loop {
+        let oldest_use = clock::agreed().as_second() - LIFETIME.as_secs().cast_signed();
+        if let Err(error) = clear_used_before(store, &store.view(), oldest_use).await {
+            debug!(%error, "cannot remove expired steps from the build cache");
+        }
+
+        tokio::time::sleep(EXPIRY_INTERVAL).await;
+    }
 }
 
 /// Removes all records and returns their number.

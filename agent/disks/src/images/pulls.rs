@@ -336,7 +336,7 @@ impl Images {
         progress: &Progress,
     ) -> Result<Loaded, PullError> {
         let missing_blobs: BTreeSet<(Digest, u64)> =
-            resolved_image.blobs.iter().copied().filter(|(digest, _)| !self.store.has(digest)).collect();
+            resolved_image.blobs.iter().copied().filter(|(digest, _)| !self.store.renew(digest)).collect();
         stream::iter(missing_blobs.into_iter().map(Ok))
             .try_for_each_concurrent(CONCURRENT_BLOBS, |blob| self.download_blob(registry, blob, progress))
             .await?;

@@ -77,7 +77,7 @@ fn pod_total(pod: &Object, amount: fn(ResourceRequirements<'_>) -> u64) -> u64 {
 /// The eviction message, if a container or the whole pod is above its limit.
 pub fn eviction_message(pod: &Object, usage: &StorageUsage) -> Option<String> {
     let spec = Pod::of(pod).spec();
-    let mut total_bytes = usage.volumes;
+    let mut total_bytes = usage.volumes.bytes;
     for container in spec.containers().chain(spec.init_containers()) {
         let Some(entry) = usage.containers.iter().find(|entry| container.name() == entry.name.as_str())
         else {
@@ -85,7 +85,7 @@ pub fn eviction_message(pod: &Object, usage: &StorageUsage) -> Option<String> {
         };
 
         let name = &entry.name;
-        let used_bytes = entry.layer + entry.logs;
+        let used_bytes = entry.layer.bytes + entry.logs.bytes;
         let limit = ephemeral_storage_bytes(container.resources().limits());
         if limit > 0 && used_bytes > limit {
             return Some(format!(

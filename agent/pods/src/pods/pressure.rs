@@ -1,4 +1,4 @@
-//! Evicts running pods, one at a time, while the disk that holds their files is low on space.
+//! Evicts running pods, one at a time, while the disk that holds their files is low on space or inodes.
 //!
 //! Only writable layers and `emptyDir` volumes count, because an eviction frees nothing else.
 
@@ -11,26 +11,34 @@ use agent_cluster::clock;
 use agent_cluster::cluster::Cluster;
 use agent_cluster::store::{Store, read_object};
 use agent_cores::pods::plan;
-use agent_disks::disks;
+use agent_disks::disks::space::{Resource, Supply};
 use api::typed::Pod;
 use api::{Object, containers, keys};
 use runtime::Runtime;
 use runtime::ids::PodUid;
+use runtime::state::DiskUsage;
 
 use super::limits;
 use super::shared::Shared;
 
 /// Longer than the disk monitor needs to delete unused images, which comes first.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// Less disk usage, or growth between two checks, is ignored.
-const SIGNIFICANT_BYTES: u64 = 1 << 20;
 
+/// A smaller usage, or growth between two checks, is ignored.
+fn significant_amount(resource: Resource) -> u64 {
+    match resource {
+        Resource::Bytes => 1 << 20,
+        Resource::Inodes => 100,
+    }
+}
+
+/// Its amounts are in the unit of the resource that is low.
 #[derive(Debug)]
 struct Candidate {
     uid: PodUid,
     priority: i64,
-    used_bytes: u64,
-    requested_bytes: u64,
+    used: u64,
+    requested: u64,
     is_growing: bool,
     is_evictable: bool,
     /// A Docker-style container: it is only stopped, which frees nothing.
@@ -41,34 +49,42 @@ struct Candidate {
 
 /// Runs until the process ends.
 pub(super) async fn run(cluster: Arc<Cluster>, runtime: Arc<Runtime>, shared: Arc<Shared>) {
-    // The pods' usage at the previous check, if the disk was already low then.
-    let mut previous_usage: Option<HashMap<PodUid, u64>> = None;
+    // The pods' usage at the previous check, of the resources that were already low then.
+    let mut previous_usage: HashMap<Resource, HashMap<PodUid, u64>> = HashMap::new();
+
     loop {
         tokio::time::sleep(INTERVAL).await;
         let directory = cluster.config.data.join("pods");
-        let (reserve, free) =
-            clock::blocking(move || disks::reserve_and_free(&directory)).await.unwrap_or_default();
-        if free >= reserve {
-            previous_usage = None;
-            continue;
-        }
+        let supplies = clock::blocking(move || Supply::of(&directory)).await.unwrap_or_default();
 
-        let pods = candidates(&cluster.store, &runtime, previous_usage.as_ref()).await;
-        // The first check only records the usage, from which growth is measured.
-        if previous_usage
-            .replace(pods.iter().map(|pod| (pod.uid.clone(), pod.used_bytes)).collect())
-            .is_none()
-        {
-            continue;
-        }
+        for supply in supplies {
+            let resource = supply.resource;
+            let previous = previous_usage.remove(&resource);
+            if supply.free >= supply.reserve {
+                continue;
+            }
 
-        if let Some(Candidate { uid, used_bytes: used, requested_bytes: requested, .. }) =
-            choose_victim(pods, reserve, free)
-        {
-            let message = format!(
-                "The node's disk is almost full. The pod uses {used} bytes of ephemeral-storage, and requests {requested}."
-            );
-            shared.evict(&uid, message);
+            let pods = candidates(&cluster.store, &runtime, resource, previous.as_ref()).await;
+            previous_usage.insert(resource, pods.iter().map(|pod| (pod.uid.clone(), pod.used)).collect());
+
+            // The first check only records the usage, from which growth is measured.
+            if previous.is_some()
+                && let Some(victim) = choose_victim(pods, supply)
+            {
+                shared.evict(&victim.uid, eviction_message(&victim, resource));
+                break;
+            }
+        }
+    }
+}
+
+fn eviction_message(Candidate { used, requested, .. }: &Candidate, resource: Resource) -> String {
+    match resource {
+        Resource::Bytes => format!(
+            "The node's disk is almost full. The pod uses {used} bytes of ephemeral-storage, and requests {requested}."
+        ),
+        Resource::Inodes => {
+            format!("The node's disk is almost out of inodes. The pod has {used} files and directories.")
         }
     }
 }
@@ -76,6 +92,7 @@ pub(super) async fn run(cluster: Arc<Cluster>, runtime: Arc<Runtime>, shared: Ar
 async fn candidates(
     store: &Store,
     runtime: &Runtime,
+    resource: Resource,
     previous_usage: Option<&HashMap<PodUid, u64>>,
 ) -> Vec<Candidate> {
     let mut candidate_pods = Vec::new();
@@ -88,17 +105,21 @@ async fn candidates(
         }
 
         let usage = runtime.storage_usage(&state.spec.uid, limits::disk_volumes(&pod)).await;
-        let used = usage.volumes + usage.containers.iter().map(|container| container.layer).sum::<u64>();
-        let previous_bytes = previous_usage.and_then(|previous_usage| previous_usage.get(&state.spec.uid));
+        let layers = usage.containers.iter().map(|container| container.layer);
+        let total: DiskUsage = layers.chain([usage.volumes]).sum();
+        let (used, requested) = match resource {
+            Resource::Bytes => (total.bytes, limits::storage_request(&pod)),
+            Resource::Inodes => (total.inodes, 0),
+        };
+        let previous = previous_usage.and_then(|previous_usage| previous_usage.get(&state.spec.uid));
 
         let priority = Pod::of(&pod).spec().priority().unwrap_or(0);
         let keeps_files = pod.annotation_is_true(containers::CONTAINER);
         candidate_pods.push(Candidate {
             priority,
-            used_bytes: used,
-            requested_bytes: limits::storage_request(&pod),
-            is_growing: previous_bytes
-                .is_some_and(|previous_bytes| used >= previous_bytes + SIGNIFICANT_BYTES),
+            used,
+            requested,
+            is_growing: previous.is_some_and(|previous| used >= previous + significant_amount(resource)),
             is_evictable: !api::priority::is_critical(&pod) && limits::is_evictable(&state, &pod),
             keeps_files,
             is_leaving: pod.is_deleting() || plan::is_terminal(&pod) && !keeps_files,
@@ -110,23 +131,25 @@ async fn candidates(
 }
 
 /// The next pod to evict, in the kubelet's order, among those that are to blame. None if evicting them all would
-/// not restore the `reserve` of free bytes.
-fn choose_victim(mut pods: Vec<Candidate>, reserve: u64, free: u64) -> Option<Candidate> {
-    pods.retain(|pod| pod.used_bytes >= (reserve / 10).max(SIGNIFICANT_BYTES));
+/// not restore the reserve.
+fn choose_victim(mut pods: Vec<Candidate>, supply: Supply) -> Option<Candidate> {
+    let Supply { resource, reserve, free } = supply;
+
+    pods.retain(|pod| pod.used >= (reserve / 10).max(significant_amount(resource)));
     if pods.iter().any(|pod| pod.is_leaving) {
         return None;
     }
 
     // An idle pod is not evicted because of a larger one whose files cannot be freed.
     let largest_unfreeable =
-        pods.iter().filter(|pod| !pod.is_evictable || pod.keeps_files).map(|pod| pod.used_bytes).max();
-    pods.retain(|pod| pod.is_evictable && (pod.is_growing || Some(pod.used_bytes) > largest_unfreeable));
+        pods.iter().filter(|pod| !pod.is_evictable || pod.keeps_files).map(|pod| pod.used).max();
+    pods.retain(|pod| pod.is_evictable && (pod.is_growing || Some(pod.used) > largest_unfreeable));
 
-    if pods.iter().map(|pod| pod.used_bytes).sum::<u64>() + free < reserve {
+    if pods.iter().map(|pod| pod.used).sum::<u64>() + free < reserve {
         return None;
     }
 
-    let excess = |pod: &Candidate| i128::from(pod.used_bytes) - i128::from(pod.requested_bytes);
+    let excess = |pod: &Candidate| i128::from(pod.used) - i128::from(pod.requested);
     // Pods above their request come first, then those of lower priority, then the larger excess.
     pods.into_iter().min_by_key(|pod| (excess(pod) <= 0, pod.priority, Reverse(excess(pod))))
 }
@@ -140,8 +163,8 @@ mod tests {
         Candidate {
             uid: PodUid::new(name).unwrap(),
             priority,
-            used_bytes: used << 20,
-            requested_bytes: requested << 20,
+            used: used << 20,
+            requested: requested << 20,
             is_growing: name.contains("growing"),
             is_evictable: name != "exempt",
             keeps_files: name.contains("container"),
@@ -151,7 +174,8 @@ mod tests {
 
     /// The victim when 100 of 400 MiB are missing.
     fn victim_name(pods: Vec<Candidate>) -> String {
-        choose_victim(pods, 400 << 20, 300 << 20).map(|pod| pod.uid.to_string()).unwrap_or_default()
+        let supply = Supply { resource: Resource::Bytes, reserve: 400 << 20, free: 300 << 20 };
+        choose_victim(pods, supply).map(|pod| pod.uid.to_string()).unwrap_or_default()
     }
 
     #[test]

@@ -67,6 +67,7 @@ impl ImageStore {
             return Err(ManifestError::LayerCount { digest: *manifest, layers, diff_ids }.into());
         }
 
+        let _shared = self.layer_access.read();
         let mut directories: Vec<PathBuf> = Vec::new();
         for (layer, ids) in document.layers.iter().zip(layer_ids(&config.diff_ids)) {
             let directory = match self.existing_layer(&ids) {

@@ -203,11 +203,11 @@ fn dependent_layers_are_shared_only_over_equal_parents() {
 
     let live = BTreeSet::from([store_image(&store, &images[1])]);
     let far_future = i64::MAX;
-    store.collect_garbage(&live, Duration::ZERO, far_future).unwrap();
+    store.collect_garbage(&live, BTreeSet::new, Duration::ZERO, far_future).unwrap();
     assert_eq!(layers(), 3);
     assert_eq!(mounted_files(scratch.path(), &store, &images[1])["tmp"].mode, 0o700);
 
-    store.collect_garbage(&BTreeSet::new(), Duration::ZERO, far_future).unwrap();
+    store.collect_garbage(&BTreeSet::new(), BTreeSet::new, Duration::ZERO, far_future).unwrap();
     assert_eq!(layers(), 0);
 }
 
@@ -235,7 +235,7 @@ fn legacy_layers_are_adopted_while_mounted() {
     assert!(!old[0].exists(), "it has the new name");
 
     let live = BTreeSet::from([store_image(&store, &layers)]);
-    store.collect_garbage(&live, Duration::ZERO, i64::MAX).unwrap();
+    store.collect_garbage(&live, BTreeSet::new, Duration::ZERO, i64::MAX).unwrap();
 
     for file in ["a", "tmp/b"] {
         assert!(

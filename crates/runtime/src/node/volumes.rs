@@ -15,7 +15,7 @@ use crate::bundle::{BindMount, Origin};
 use crate::ids::{ContainerName, PodUid, VolumeName};
 use crate::paths::{ContainerPaths, SUB_PATHS_DIRECTORY};
 use crate::spec::{ContainerSpec, Mount, MountSource, Propagation, TmpfsOptions, VolumeFile};
-use crate::state::{ContainerStorage, StorageUsage};
+use crate::state::{ContainerStorage, DiskUsage, StorageUsage};
 use images::files;
 use jobs::{MeasureUsage, PrepareMount, PreparedMount, Unmount, disk_usage};
 
@@ -43,12 +43,12 @@ pub enum VolumeError {
 impl Runtime {
     /// The disk usage of one of the pod's emptyDir volumes, or 0 if it does not exist.
     pub async fn volume_bytes(&self, uid: &PodUid, name: &VolumeName) -> u64 {
-        self.measure_volumes(uid, std::slice::from_ref(name)).await
+        self.measure_volumes(uid, std::slice::from_ref(name)).await.bytes
     }
 
-    async fn measure_volumes(&self, uid: &PodUid, volumes: &[VolumeName]) -> u64 {
+    async fn measure_volumes(&self, uid: &PodUid, volumes: &[VolumeName]) -> DiskUsage {
         if volumes.is_empty() {
-            return 0;
+            return DiskUsage::default();
         }
 
         let paths = self.inner.paths.pod(uid);
@@ -56,7 +56,7 @@ impl Runtime {
         let result = self.inner.run_job(&MeasureUsage { pod: uid.clone(), directories }).await;
         result.unwrap_or_else(|error| {
             tracing::warn!(%uid, %error, "cannot measure a pod's volumes");
-            0
+            DiskUsage::default()
         })
     }
 

@@ -176,7 +176,7 @@ fn damaged_blob_is_quarantined_and_replaced() {
     std::fs::write(dir.0.join("blobs/sha256").join(archive.layers[0].hex()), "bad").unwrap();
     assert!(!store.verify(&archive.layers[0]));
 
-    store.collect_garbage(&BTreeSet::new(), Duration::ZERO, wall().seconds()).unwrap();
+    store.collect_garbage(&BTreeSet::new(), BTreeSet::new, Duration::ZERO, wall().seconds()).unwrap();
     assert_eq!(dir.entry_count("blobs/sha256"), 0, "a quarantined blob does not outlive its image");
 }
 
@@ -213,16 +213,38 @@ fn crash_leftovers_and_garbage_are_removed() {
     store.put(&Digest::of(b"stray"), 5, b"stray".as_slice()).unwrap();
 
     let live = BTreeSet::from([archive.manifest]);
-    let collected_young =
-        store.collect_garbage(&BTreeSet::new(), Duration::from_secs(60), wall().seconds()).unwrap();
+    let collected_young = store
+        .collect_garbage(&BTreeSet::new(), BTreeSet::new, Duration::from_secs(60), wall().seconds())
+        .unwrap();
     assert_eq!(collected_young, Default::default(), "recent blobs may be about to be used");
     assert_eq!(
-        store.collect_garbage(&live, Duration::ZERO, wall().seconds()).unwrap().blobs,
+        store.collect_garbage(&live, BTreeSet::new, Duration::ZERO, wall().seconds()).unwrap().blobs,
         [Digest::of(b"stray")]
     );
 
-    let collected_all = store.collect_garbage(&BTreeSet::new(), Duration::ZERO, wall().seconds()).unwrap();
+    let collected_all =
+        store.collect_garbage(&BTreeSet::new(), BTreeSet::new, Duration::ZERO, wall().seconds()).unwrap();
     assert_eq!((collected_all.blobs.len(), collected_all.layers.len(), dir.entry_count("layers")), (3, 1, 0));
+}
+
+#[test]
+fn unused_layers_are_removed_and_unpacked_again() {
+    let dir = StoreDirectory::new("unused");
+    let store = dir.open();
+    let archive = small_archive();
+    store.load_archive(archive.tar().as_slice(), None).unwrap();
+    store.unpacked(&archive.manifest).unwrap();
+
+    for in_use in [archive.manifest, Digest::of(b"an unreadable manifest")] {
+        store.remove_unused_layers(|| BTreeSet::from([in_use])).unwrap();
+        assert_eq!(dir.entry_count("layers"), 1);
+    }
+
+    store.remove_unused_layers(BTreeSet::new).unwrap();
+    assert_eq!((dir.entry_count("layers"), dir.entry_count("staging")), (0, 0));
+
+    store.unpacked(&archive.manifest).unwrap();
+    assert_eq!(dir.entry_count("layers"), 1);
 }
 
 #[test]

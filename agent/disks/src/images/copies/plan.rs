@@ -204,3 +204,11 @@ pub fn plan(nodes: &Nodes, inventory: &Inventory, record: &Record) -> Plan {
 
     Plan { holders, confirmed, targets }
 }
+
+/// Whether a node may delete its copy. A listed holder never may, so two nodes cannot each rely on the other's.
+pub fn is_surplus(nodes: &Nodes, inventory: &Inventory, record: &Record, node: &str) -> bool {
+    let is_listed = record.holders.iter().any(|holder| holder == node);
+    let confirmed = inventory.confirmed_holders(&record.holders, &record.blobs);
+
+    !is_listed && nodes.safe_copies(&confirmed) >= TARGET_COPIES
+}

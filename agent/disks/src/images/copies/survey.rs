@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use images::{Digest, ImageStore};
 use raft_store::{NodeId, View};
 
-use super::plan::{Inventory, Node, Nodes, Record};
+use super::plan::{Inventory, Node, Nodes, Record, is_surplus};
 use crate::images::{Images, image_kind};
 
 /// Prefix of the markers that `skein node reset` leaves; the member's id follows.
@@ -110,6 +110,13 @@ impl Survey {
         }
 
         survey
+    }
+
+    /// The keys of the images that keep all their redundant copies without this node.
+    pub fn surplus_on(&self, node: &str) -> BTreeSet<Vec<u8>> {
+        let surplus =
+            self.records.iter().filter(|(_, record)| is_surplus(&self.nodes, &self.inventory, record, node));
+        surplus.map(|(key, _)| key.clone().into_bytes()).collect()
     }
 
     /// Asks the nodes that are up, all at once. Returns those that did not answer.

@@ -85,7 +85,7 @@ pub async fn prune(builder: &Builder) -> Reply {
     let Builder { images, runtime, .. } = builder;
     let view = images.objects.view(Freshness::Linearizable).await?;
     let steps = build_cache::clear(&images.cluster.store, &view).await.map_err(write_error)?;
-    disks::collect_garbage(runtime, images, false).await;
+    disks::garbage::collect(runtime, images, disks::garbage::Scope::BuildCache).await;
     http::reply(200, &PrunedCache { steps })
 }
 

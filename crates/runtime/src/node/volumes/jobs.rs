@@ -20,6 +20,7 @@ use crate::helper::{Job, child};
 use crate::ids::PodUid;
 use crate::node::mounts;
 use crate::spec::HostPathKind;
+use crate::state::DiskUsage;
 
 /// Checks or creates the source of a mount, and pins its subPath.
 #[derive(Serialize, Deserialize)]
@@ -212,7 +213,7 @@ impl Job for Unmount {
     }
 }
 
-/// Measures the bytes that a pod's `emptyDir` volumes take. A container may have mounted anything in them.
+/// Measures the space that a pod's `emptyDir` volumes take. A container may have mounted anything in them.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct MeasureUsage {
     pub pod: PodUid,
@@ -221,21 +222,21 @@ pub(crate) struct MeasureUsage {
 
 impl Job for MeasureUsage {
     const NAME: &'static str = "measure-usage";
-    type Output = u64;
+    type Output = DiskUsage;
 
     fn subject(&self) -> String {
         format!("an emptyDir of pod {}", self.pod)
     }
 
-    fn run(self) -> io::Result<u64> {
+    fn run(self) -> io::Result<DiskUsage> {
         Ok(self.directories.iter().map(|directory| disk_usage(directory)).sum())
     }
 }
 
 /// Counts hard-linked files once, skips other file systems, and ignores files that disappear meanwhile.
-pub(super) fn disk_usage(root: &Path) -> u64 {
-    let Ok(device) = fs::symlink_metadata(root).map(|root| root.dev()) else { return 0 };
-    let mut bytes = 0;
+pub(super) fn disk_usage(root: &Path) -> DiskUsage {
+    let Ok(device) = fs::symlink_metadata(root).map(|root| root.dev()) else { return DiskUsage::default() };
+    let mut usage = DiskUsage::default();
     let mut directories = vec![root.to_owned()];
     let mut seen_inodes = BTreeSet::new();
 
@@ -249,8 +250,9 @@ pub(super) fn disk_usage(root: &Path) -> u64 {
             }
 
             // `st_blocks` is in units of 512 bytes, whatever the file system's block size.
-            bytes += file.blocks() * 512;
+            usage.bytes += file.blocks() * 512;
+            usage.inodes += 1;
         }
     }
-    bytes
+    usage
 }

@@ -151,3 +151,17 @@ fn one_pass_converges_in_every_cluster_of_three() {
         assert_eq!((second_plan.holders, second_plan.targets), (holders, Vec::new()), "{case}");
     }
 }
+
+#[test]
+fn copy_is_surplus_only_beside_two_confirmed_holders_that_stay() {
+    let may_delete = |cluster: &str, holders: &str, with_blobs: &str| {
+        let nodes = nodes(cluster);
+        is_surplus(&nodes, &inventory(&nodes, with_blobs), &record(holders), "C")
+    };
+
+    assert!(may_delete("A B C", "AB", "ABC"));
+    assert!(!may_delete("A B C", "ABC", "ABC"), "a listed holder");
+    assert!(!may_delete("A B C", "AB", "AC"), "a holder has lost its copy");
+    assert!(!may_delete("A Bd C", "AB", "ABC"), "a holder is down");
+    assert!(!may_delete("A Bc C", "AB", "ABC"), "a holder is leaving");
+}

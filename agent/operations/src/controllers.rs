@@ -3,6 +3,8 @@
 //!
 //! Every proposal carries the leader epoch in which it was planned.
 
+pub mod finished_pods;
+
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;

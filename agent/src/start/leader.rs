@@ -11,6 +11,7 @@ use agent_members::members::failure_detector::lead;
 use agent_members::members::probe::Pings;
 use agent_members::members::{clock_check, fitness, reach, versions, voters};
 use agent_members::recovery::{announcement, consistency};
+use agent_operations::controllers::finished_pods;
 use agent_operations::monitor::{Monitor, autoscaler, history};
 use agent_storage::backups::{self, Backups};
 
@@ -39,6 +40,7 @@ pub async fn run(
                 () = announcement::announce(cluster) => {}
                 () = images::copies::repair::run_on_leader(&images) => {}
                 () = images::build_cache::expire(&cluster.store) => {}
+                () = finished_pods::lead(cluster, &images.objects) => {}
                 () = history::run(cluster, epoch) => {}
                 () = autoscaler::run(&monitor, &images.objects) => {}
                 () = consistency::run(cluster) => {}

@@ -5,6 +5,7 @@
 use std::sync::LazyLock;
 use std::sync::atomic::AtomicU64;
 
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -17,6 +18,8 @@ pub struct Metrics {
     api_requests: Family<Labels<3, String>, Counter>,
     /// The same requests, with kube-apiserver's labels.
     kubernetes_requests: Family<Labels<4, String>, Counter>,
+    /// The verb, resource and code of each series in those two, which cannot be listed.
+    request_series: Mutex<Vec<[String; 3]>>,
     pub api_seconds: Family<Labels<1, String>, Histogram>,
     pub registry_requests: Family<Labels<2, String>, Counter>,
     pub write_seconds: Family<Labels<1>, Histogram>,
@@ -32,6 +35,7 @@ fn seconds_histogram() -> Histogram {
 pub static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
     api_requests: Family::default(),
     kubernetes_requests: Family::default(),
+    request_series: Mutex::default(),
     api_seconds: Family::new_with_constructor(seconds_histogram),
     registry_requests: Family::default(),
     write_seconds: Family::new_with_constructor(seconds_histogram),
@@ -42,20 +46,23 @@ pub static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
 impl Metrics {
     /// `verb` and `resource` are those of RBAC.
     pub fn count_api_request(&self, verb: &str, resource: &str, code: &str) {
-        let labels = [("verb", verb), ("resource", resource), ("code", code)];
-        self.api_requests.get_or_create(&labels.map(|(name, value)| (name, value.into()))).inc();
+        let earlier_requests = self.api_requests.get_or_create(&request_labels(verb, resource, code)).inc();
+        self.kubernetes_requests.get_or_create(&kubernetes_labels(verb, resource, code)).inc();
 
-        let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
-        let method = match verb {
-            "create" => "POST".into(),
-            "update" => "PUT".into(),
-            "deletecollection" => "DELETE".into(),
-            _ => verb.to_uppercase(),
-        };
+        if earlier_requests == 0 {
+            self.request_series.lock().push([verb, resource, code].map(String::from));
+        }
+    }
 
-        let labels =
-            [("verb", &*method), ("resource", resource), ("subresource", subresource), ("code", code)];
-        self.kubernetes_requests.get_or_create(&labels.map(|(name, value)| (name, value.into()))).inc();
+    /// Ends the series of a resource and of its subresources.
+    pub fn forget_resource(&self, plural: &str) {
+        let mut series = self.request_series.lock();
+        let ended = series.extract_if(.., |[_, resource, _]| resource.split('/').next() == Some(plural));
+
+        for [verb, resource, code] in ended {
+            self.api_requests.remove(&request_labels(&verb, &resource, &code));
+            self.kubernetes_requests.remove(&kubernetes_labels(&verb, &resource, &code));
+        }
     }
 
     pub fn register(&self, registry: &mut Registry) {
@@ -79,4 +86,25 @@ impl Metrics {
             self.ingress_expiry.clone(),
         );
     }
+}
+
+fn request_labels(verb: &str, resource: &str, code: &str) -> Labels<3, String> {
+    [("verb", verb.into()), ("resource", resource.into()), ("code", code.into())]
+}
+
+fn kubernetes_labels(verb: &str, resource: &str, code: &str) -> Labels<4, String> {
+    let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
+    let method = match verb {
+        "create" => "POST".into(),
+        "update" => "PUT".into(),
+        "deletecollection" => "DELETE".into(),
+        _ => verb.to_uppercase(),
+    };
+
+    [
+        ("verb", method),
+        ("resource", resource.into()),
+        ("subresource", subresource.into()),
+        ("code", code.into()),
+    ]
 }

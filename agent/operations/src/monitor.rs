@@ -4,6 +4,7 @@
 
 pub mod autoscaler;
 mod containers;
+pub mod custom_kinds;
 pub mod failover;
 pub mod history;
 mod kubelet;

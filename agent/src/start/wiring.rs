@@ -167,6 +167,7 @@ pub(super) async fn start(
     // The servers for clients and for other nodes.
     let monitor = Arc::new(Monitor::new(cluster.clone(), host.runtime.clone(), credential.clone()));
     spawn(agent_operations::monitor::recent::run(monitor.clone()));
+    spawn(agent_operations::monitor::custom_kinds::run(cluster.store.clone()));
     let (jobs, job_queue) = backups::jobs::queue();
     let backups = Arc::new(Backups::new(host.images.clone(), host.runtime.clone(), jobs));
     let server = Arc::new(api_server(&host, &keyring, &monitor, &pings, &credential, &backups));

@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo check test lint fmt docs bench bench-store perf release package box sim sim-long sim-planted sim-speed chaos chaos-store fuzz fuzz-guided leaks vm vm-replicated clients parity parity-docker console-test
+.PHONY: help demo check test lint fmt docs bench bench-store perf release package box sim sim-long sim-planted sim-speed chaos chaos-store fuzz fuzz-guided leaks soak vm vm-replicated clients parity parity-docker console-test
 
 # Handed to demo, chaos, bench, check and test: make demo ARGS=--once, make test ARGS='-E "package(api)"'
 ARGS ?=
@@ -13,8 +13,8 @@ CRATE ?=
 SEEDS ?= 100
 FROM ?= 1000
 SECONDS_EACH ?= 60
-# Handed to sim-long: real ones.
-HOURS ?= 1
+# Handed to sim-long and soak: real ones.
+HOURS ?=
 # Handed to chaos, which also takes SEED.
 MINUTES ?= 5
 NODES ?=
@@ -29,8 +29,8 @@ ARCH ?=
 export ARCH
 # Handed to leaks.
 PODS ?= 200
-# The build that bench and bench-store measure: dist is what `make release` ships, perf what `make perf` builds. chaos and
-# chaos-store default to perf.
+# The build that bench and bench-store measure: dist is what `make release` ships, perf what `make perf` builds. chaos,
+# chaos-store and soak default to perf.
 PROFILE ?= dist
 
 ENV := . scripts/env.sh
@@ -108,7 +108,7 @@ sim: ## Run the deterministic cluster simulator: SEEDS=100 FROM=1000 SECONDS_EAC
 
 sim-long: ## Run the simulator with new seeds until one fails or the time is up: HOURS=1
 	@scripts/setup.sh
-	@SKEIN_SIM_HOURS=$(HOURS) $(SIM) for_hours
+	@SKEIN_SIM_HOURS=$(or $(HOURS),1) $(SIM) for_hours
 
 sim-speed: SIM_PROFILE := sim-speed
 sim-speed: ## Measure the simulator's speed relative to real time
@@ -119,7 +119,7 @@ sim-planted: ## Check that the simulator finds every deliberately injected bug
 	@scripts/setup.sh
 	@scripts/cargo-test.sh --workspace --features raft-store/planted-bugs --test sim -- --nocapture --test-threads=2 planted
 
-chaos chaos-store: PROFILE := perf
+chaos chaos-store soak: PROFILE := perf
 chaos: ## Check workloads, images, fencing and networks under random faults and maintenance: MINUTES=5 NODES=3 SEED=… (needs root; ARGS='-f SCENARIO'; PROFILE=dist tests the release binary)
 	@$(SETUP_CLUSTER) demo
 	$(CHAOS) chaos --minutes $(MINUTES) $(if $(NODES),--nodes $(NODES)) $(if $(SEED),--seed $(SEED)) $(ARGS)
@@ -127,6 +127,10 @@ chaos: ## Check workloads, images, fencing and networks under random faults and 
 chaos-store: ## Check the store's consistency while real agents are killed, paused and partitioned: SECONDS=60 HOSTS=3 VOTERS=… SEED=… (needs root)
 	@$(SETUP_CLUSTER) demo
 	$(CHAOS) chaos-store --seconds $(SECONDS) --hosts $(HOSTS) $(if $(VOTERS),--voters $(VOTERS)) $(if $(SEED),--seed $(SEED))
+
+soak: ## Repeat all kinds of operations on three nodes, plot their resources, and check that none grows: HOURS=2 (needs root; PROFILE=dist tests the release binary)
+	@$(SETUP_CLUSTER) demo
+	$(CHAOS) soak $(if $(HOURS),--hours $(HOURS))
 
 fuzz: ## Fuzz every decoder on two cores: SECONDS=60 (in total) TARGET=… SEED=…
 	@scripts/setup.sh

@@ -10,6 +10,7 @@ use std::pin::Pin;
 pub use agent_cluster::config::{self, Config};
 pub use agent_cluster::mesh::stand_in;
 pub use agent_cores::timing;
+pub use agent_operations::monitor::census;
 pub use agent_operations::{doctor, drills};
 pub use start::RunError;
 

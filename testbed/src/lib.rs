@@ -25,6 +25,7 @@ pub mod playground;
 pub mod scenario;
 pub mod slowdown;
 pub mod small_image;
+pub mod soak;
 mod sys;
 pub mod syscall_faults;
 mod testbed;

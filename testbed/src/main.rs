@@ -48,6 +48,8 @@ enum Commands {
     Run(testbed::scenario::RunArgs),
     /// Inject random faults and maintenance into a cluster with workloads, and check its guarantees.
     Chaos(testbed::scenario::ChaosArgs),
+    /// Repeat all kinds of operations for hours, and check that no resource of a node grows.
+    Soak(testbed::soak::SoakArgs),
     /// Build the demo's images if they are missing, and print their paths.
     Images,
     /// Run the named benchmarks, or all of them. `store` compares the store with etcd.
@@ -178,6 +180,7 @@ fn run(command: Commands, matches: &clap::ArgMatches) -> io::Result<ExitCode> {
         }
         Commands::Run(args) => return Ok(testbed::scenario::run(&args)),
         Commands::Chaos(args) => return Ok(testbed::scenario::chaos(&args)),
+        Commands::Soak(args) => testbed::soak::run(&args).map_err(io::Error::other)?,
         Commands::Images => {
             let archives = images::ensure(&images::cache()).map_err(io::Error::other)?;
             println!("{}\n{}", archives.web.display(), archives.store.display());

@@ -3,6 +3,7 @@
 //! Except in `recent`, nothing is measured until someone asks. No sample is written to the store.
 
 pub mod autoscaler;
+pub mod census;
 mod containers;
 pub mod custom_kinds;
 pub mod failover;

@@ -5,14 +5,25 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::ffi::{CStr, c_char, c_int};
 use std::sync::OnceLock;
+use std::sync::atomic::Ordering;
 
+use agent::census::{self, LIVE_HEAP_BYTES};
 use mimalloc::MiMalloc;
+use nix::libc;
 use nix::sys::prctl::set_thp_disable;
 
 use super::Role;
 
+#[derive(Clone, Copy)]
+enum Choice {
+    System,
+    MiMalloc,
+    /// mimalloc, and a count of the live bytes. All threads contend for that counter.
+    Counted,
+}
+
 /// Set by the constructor or the first allocation, and never changed, so a block returns to the allocator that it came from.
-static USES_MIMALLOC: OnceLock<bool> = OnceLock::new();
+static CHOICE: OnceLock<Choice> = OnceLock::new();
 
 #[global_allocator]
 static ALLOCATOR: Chosen = Chosen;
@@ -33,7 +44,18 @@ unsafe extern "C" fn configure(count: c_int, arguments: *const *const c_char) {
 
     // SAFETY: there are at least two arguments, which live as long as the process.
     let role = Role::of(unsafe { CStr::from_ptr(*arguments.add(1)) });
-    let _ = USES_MIMALLOC.set(role == Role::Agent);
+
+    // SAFETY: no other thread exists that could change the environment, and a value is a terminated string.
+    let has_census = unsafe {
+        let value = libc::getenv(census::VARIABLE.as_ptr());
+        !value.is_null() && CStr::from_ptr(value) == c"1"
+    };
+
+    let _ = CHOICE.set(match role {
+        Role::Agent if has_census => Choice::Counted,
+        Role::Agent => Choice::MiMalloc,
+        Role::Runtime | Role::Other => Choice::System,
+    });
 
     if role != Role::Other {
         let _ = set_thp_disable(role == Role::Agent);
@@ -43,8 +65,16 @@ unsafe extern "C" fn configure(count: c_int, arguments: *const *const c_char) {
 struct Chosen;
 
 impl Chosen {
-    fn uses_mimalloc() -> bool {
-        *USES_MIMALLOC.get_or_init(|| false)
+    /// Also counts the change of a block's size for a census. A failed allocation usually ends the process, so it is not undone.
+    fn uses_mimalloc(old_size: usize, new_size: usize) -> bool {
+        match CHOICE.get_or_init(|| Choice::System) {
+            Choice::System => false,
+            Choice::MiMalloc => true,
+            Choice::Counted => {
+                LIVE_HEAP_BYTES.fetch_add(new_size.wrapping_sub(old_size), Ordering::Relaxed);
+                true
+            }
+        }
     }
 }
 
@@ -52,20 +82,30 @@ impl Chosen {
 unsafe impl GlobalAlloc for Chosen {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as above.
-        unsafe { if Chosen::uses_mimalloc() { MiMalloc.alloc(layout) } else { System.alloc(layout) } }
+        unsafe {
+            if Chosen::uses_mimalloc(0, layout.size()) {
+                MiMalloc.alloc(layout)
+            } else {
+                System.alloc(layout)
+            }
+        }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as above.
         unsafe {
-            if Chosen::uses_mimalloc() { MiMalloc.alloc_zeroed(layout) } else { System.alloc_zeroed(layout) }
+            if Chosen::uses_mimalloc(0, layout.size()) {
+                MiMalloc.alloc_zeroed(layout)
+            } else {
+                System.alloc_zeroed(layout)
+            }
         }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // SAFETY: as above.
         unsafe {
-            if Chosen::uses_mimalloc() {
+            if Chosen::uses_mimalloc(layout.size(), size) {
                 MiMalloc.realloc(block, layout, size)
             } else {
                 System.realloc(block, layout, size)
@@ -76,7 +116,7 @@ unsafe impl GlobalAlloc for Chosen {
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         // SAFETY: as above.
         unsafe {
-            if Chosen::uses_mimalloc() {
+            if Chosen::uses_mimalloc(layout.size(), 0) {
                 MiMalloc.dealloc(block, layout)
             } else {
                 System.dealloc(block, layout)

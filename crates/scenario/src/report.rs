@@ -3,7 +3,7 @@
 
 pub mod html;
 pub mod terminal;
-mod timeline;
+pub mod timeline;
 
 use serde::Serialize;
 

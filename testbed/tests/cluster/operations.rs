@@ -1,5 +1,6 @@
 //! What operators do: adding and removing nodes, diagnosis, monitoring, drills and upgrades.
 
+mod census;
 pub mod diagnostics;
 pub mod doctor;
 pub mod drain;
@@ -11,5 +12,6 @@ pub mod monitoring;
 pub mod notifications;
 pub mod real_machines;
 pub mod released;
+mod retention;
 pub mod scenario_drills;
 pub mod upgrade_command;

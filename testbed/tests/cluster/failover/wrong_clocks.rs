@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use scenario::fault::OFFSET_LINK;
 use serde_json::{Value, json};
 
 use crate::support::cases::{cases, run_in_order};
+use crate::support::faults::set_clock;
 use crate::support::world::{World, pod, web_deployment};
 
 /// A little over 400 days, so that the message does not depend on rounding.
@@ -22,10 +22,6 @@ fn with_adjustable_clocks(hosts: usize, name: &str) -> World {
 
     world.form_cluster();
     world
-}
-
-fn set_clock(world: &World, index: usize, offset_s: i64) {
-    world.run(index, &["ln", "-sfn", "--", &offset_s.to_string(), &OFFSET_LINK.to_string_lossy()]);
 }
 
 fn readiness(world: &World, index: usize, query: &str) -> String {

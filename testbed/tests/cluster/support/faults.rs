@@ -1,5 +1,6 @@
 //! Isolates and destroys nodes, and waits for the cluster to notice.
 
+use scenario::fault::OFFSET_LINK;
 use testbed::KillMode;
 
 use crate::support::world::World;
@@ -36,4 +37,9 @@ pub fn destroy(world: &World, hosts: std::ops::Range<usize>) {
         host.start_agent().unwrap();
         world.wait_for_unjoined_agent(index);
     }
+}
+
+/// Offsets the wall time of a host's skein processes. Only those that start after the first call follow it.
+pub fn set_clock(world: &World, index: usize, offset_s: i64) {
+    world.run(index, &["ln", "-sfn", "--", &offset_s.to_string(), &OFFSET_LINK.to_string_lossy()]);
 }

@@ -1,0 +1,47 @@
+//! The series that only a search for leaks needs. They are costly, so the agent has them only with [`VARIABLE`] set.
+
+use std::collections::BTreeMap;
+use std::ffi::CStr;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use api::keys;
+use raft_store::View;
+
+use super::page::{Page, labels};
+
+/// The environment variable that turns the census on, with the value `1`.
+pub const VARIABLE: &CStr = c"SKEIN_CENSUS";
+
+/// The bytes that are allocated and not yet freed. The allocator counts them only for a census.
+pub static LIVE_HEAP_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+pub(super) fn add(page: &mut Page, view: &View) {
+    let heap_bytes = LIVE_HEAP_BYTES.load(Ordering::Relaxed);
+    if heap_bytes == 0 {
+        return;
+    }
+    page.gauge("skein_census_heap_bytes", "Allocated memory that is not yet freed", heap_bytes as f64);
+
+    let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
+    page.gauge("skein_census_tasks", "Tasks of the agent's main runtime", tasks as f64);
+
+    let mut counts = BTreeMap::<String, f64>::new();
+    for entry in view.prefix(b"", None) {
+        *counts.entry(prefix_of(&String::from_utf8_lossy(entry.key()))).or_default() += 1.0;
+    }
+
+    let rows = counts.iter().map(|(prefix, count)| (labels([("prefix", prefix)]), *count));
+    page.add("skein_census_store_keys", "Keys in the store", rows);
+}
+
+/// The collection of an object's key, the sort of an allocation, or the first segment of any other key.
+fn prefix_of(key: &str) -> String {
+    let segments = key.split_inclusive('/');
+    let count = match segments.clone().next() {
+        Some(keys::OBJECTS) => 3,
+        Some("a/") => 2,
+        _ => 1,
+    };
+
+    segments.take(count).collect()
+}

@@ -1,0 +1,149 @@
+//! Finds leaks: repeats [`operations`] on agents that never restart, and takes a [`census`] of each node in between.
+
+pub mod census;
+mod cluster;
+pub mod operations;
+mod plot;
+mod trend;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+use std::{fs, io};
+
+use crate::{HostError, TestbedError, clock, images};
+use census::{Census, Resource};
+pub use cluster::{Cluster, DiskSize, replace_disk};
+use trend::{Sample, Verdict};
+
+const NODES: usize = 3;
+/// The most censuses of a run, whatever its duration.
+const MAX_SAMPLES: u32 = 240;
+
+#[derive(Debug, clap::Args)]
+pub struct SoakArgs {
+    /// Duration, such as 0.25. Memory and other resources with a retention period are checked only from 2 hours on.
+    #[arg(long = "hours", value_name = "HOURS", default_value = "2", value_parser = parse_hours)]
+    duration: Duration,
+    /// Directory for the hosts' data and logs, and for the plots [default: .cache/soak].
+    #[arg(long)]
+    directory: Option<PathBuf>,
+}
+
+fn parse_hours(text: &str) -> Result<Duration, &'static str> {
+    match text.parse() {
+        Ok(hours @ 0.01..=10_000.0) => Ok(Duration::from_secs_f64(hours * 3600.0)),
+        _ => Err("give a number from 0.01 to 10000"),
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum SoakError {
+    #[error(transparent)]
+    Testbed(#[from] TestbedError),
+    #[error(transparent)]
+    Host(#[from] HostError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("cannot form the cluster: {0}")]
+    Formation(String),
+    #[error("the operation {operation} failed on {node}:\n{output}")]
+    Operation { operation: &'static str, node: String, output: String },
+    #[error("the census of {node} has no {resource}; it needs skein 0.4.0 or later")]
+    IncompleteCensus { node: String, resource: &'static str },
+    #[error("the run had too few rounds to show a trend: raise --hours")]
+    TooShort,
+    #[error("these resources grew during the second half of the run: {}", .0.join("; "))]
+    Growth(Vec<String>),
+}
+
+/// Each resource's samples, by node.
+type Series = BTreeMap<Resource, BTreeMap<String, Vec<Sample>>>;
+
+/// The censuses of all nodes at one time.
+struct Snapshot {
+    elapsed: Duration,
+    nodes: BTreeMap<String, Census>,
+}
+
+pub fn run(args: &SoakArgs) -> Result<(), SoakError> {
+    let directory = args.directory.clone().unwrap_or_else(|| images::cache().join("soak"));
+    let mut cluster = Cluster::start(NODES, &directory.join("cluster"))?;
+    let plot_path = directory.join("resources.html");
+    println!("soak: updating the plots in {}", plot_path.display());
+
+    let started = clock::now();
+    let mut snapshots = Vec::new();
+    let mut next_census = Duration::ZERO;
+    let mut operation_count = 0;
+
+    while started.elapsed() < args.duration {
+        operation_count += cluster.run_round()?;
+
+        let elapsed = started.elapsed();
+        if elapsed >= next_census {
+            next_census = elapsed + args.duration / MAX_SAMPLES;
+            snapshots.push(Snapshot { elapsed, nodes: cluster.census()? });
+
+            fs::write(&plot_path, plot::page(&series(&snapshots), args.duration))?;
+            println!("soak: {operation_count} operations in {} s", elapsed.as_secs());
+        }
+    }
+
+    check(&series(&snapshots), args.duration)
+}
+
+/// A resource that a census does not list has the amount 0.
+fn series(snapshots: &[Snapshot]) -> Series {
+    let mut series = Series::new();
+    for resource in snapshots.iter().flat_map(|snapshot| snapshot.nodes.values()).flat_map(Census::resources)
+    {
+        series.entry(resource.clone()).or_default();
+    }
+
+    for (resource, samples_by_node) in &mut series {
+        for Snapshot { elapsed, nodes } in snapshots {
+            for (node, census) in nodes {
+                let sample = Sample { elapsed: *elapsed, amount: census.amount(resource) };
+                samples_by_node.entry(node.clone()).or_default().push(sample);
+            }
+        }
+    }
+
+    series
+}
+
+fn check(series: &Series, duration: Duration) -> Result<(), SoakError> {
+    let mut grown = Vec::new();
+    let mut skipped = Vec::new();
+
+    for (resource, samples_by_node) in series {
+        if resource.retention() > duration / 2 {
+            skipped.push(resource.to_string());
+            continue;
+        }
+
+        for (node, samples) in samples_by_node {
+            match trend::judge(resource, samples, duration) {
+                Verdict::Steady => {}
+                Verdict::TooFewSamples => return Err(SoakError::TooShort),
+                Verdict::Grew { from, to } => {
+                    grown.push(format!("{resource} on {node}, from {from} to {to}"))
+                }
+            }
+        }
+    }
+
+    if !skipped.is_empty() {
+        println!("SKIPPED: {}, because their retention exceeds half of the run", skipped.join(", "));
+    }
+    if !grown.is_empty() {
+        return Err(SoakError::Growth(grown));
+    }
+
+    println!(
+        "soak: none of {} resources grew during the second half of the run",
+        series.len() - skipped.len()
+    );
+    Ok(())
+}

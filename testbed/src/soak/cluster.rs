@@ -1,0 +1,120 @@
+//! The cluster of a soak: nodes with small disks, whose agents report a census and are never restarted.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::census::Census;
+use super::{SoakError, operations};
+use crate::formation::{Formation, init_command};
+use crate::http::Api;
+use crate::{Host, KillMode, Testbed, TestbedConfig, clock, small_image};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const DISK: DiskSize = DiskSize { mebibytes: 1024, inodes: 65_536 };
+/// By default, these logs would grow for a day.
+const AGENT_FLAGS: [&str; 2] = ["--keep-deleted-logs", "1m"];
+
+#[derive(Debug, Clone, Copy)]
+pub struct DiskSize {
+    pub mebibytes: u64,
+    pub inodes: u32,
+}
+
+/// Reboots a host with an empty ext4 file system for its data directory.
+pub fn replace_disk(host: &Host, size: DiskSize) -> Result<(), SoakError> {
+    host.kill(KillMode::LinkUp)?;
+    File::create(host.disk_path())?.set_len(size.mebibytes << 20)?;
+
+    let options = ["-q", "-b", "4096", "-m", "0", "-N", &size.inodes.to_string()];
+    let status = Command::new("mkfs.ext4").args(options).arg(host.disk_path()).status()?;
+    if !status.success() {
+        return Err(io::Error::other(format!("mkfs.ext4 failed: {status}")).into());
+    }
+
+    Ok(host.boot()?)
+}
+
+pub struct Cluster {
+    testbed: Testbed,
+    rounds: usize,
+}
+
+impl Cluster {
+    pub fn start(nodes: usize, directory: &Path) -> Result<Cluster, SoakError> {
+        let mut config = TestbedConfig::new("soak", nodes, directory);
+        config.env.push(("SKEIN_CENSUS".into(), "1".into()));
+
+        let cluster = Cluster { testbed: Testbed::create(config)?, rounds: 0 };
+        let hosts = cluster.testbed.hosts();
+
+        for host in hosts {
+            replace_disk(host, DISK)?;
+            small_image::write(&host.srv_path().join("small.tar"))?;
+
+            // `false`: a restart would hide a leak, so a crash ends the run.
+            host.start_agent_with(&AGENT_FLAGS, false)?;
+            cluster.wait_for_agent(host)?;
+        }
+
+        cluster.init_and_join(hosts, &init_command())?;
+        cluster.wait_for_voter_count(&hosts[0], raft_store::autopilot::wanted_voters(nodes, None))?;
+
+        for host in hosts {
+            operations::run(host, operations::PREPARE, host.name())?;
+        }
+
+        Ok(cluster)
+    }
+
+    /// Runs each operation once, and returns their number. The nodes share them, in another way than in the last round.
+    pub fn run_round(&mut self) -> Result<usize, SoakError> {
+        self.rounds += 1;
+        let round = self.rounds;
+        let hosts = self.testbed.hosts();
+
+        let run_share = |node: usize| -> Result<(), SoakError> {
+            let share = operations::all().enumerate().skip((node + round) % hosts.len()).step_by(hosts.len());
+            for (index, operation) in share {
+                operations::run(&hosts[node], operation, &format!("r{round}o{index}"))?;
+            }
+            Ok(())
+        };
+
+        clock::threads(|scope| {
+            let threads: Vec<_> = (0..hosts.len()).map(|node| scope.spawn(move || run_share(node))).collect();
+            for thread in threads {
+                thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+            }
+
+            Ok(operations::all().count())
+        })
+    }
+
+    /// By the node's name.
+    pub fn census(&self) -> Result<BTreeMap<String, Census>, SoakError> {
+        self.testbed.hosts().iter().map(|host| Ok((host.name().into(), Census::of(host)?))).collect()
+    }
+}
+
+impl Formation for Cluster {
+    type Error = SoakError;
+
+    fn retry(&self, what: &str, attempt: impl Fn() -> Result<(), String>) -> Result<(), SoakError> {
+        let outcome = clock::poll(TIMEOUT, Duration::from_millis(50), || attempt().ok());
+        outcome.ok_or_else(|| SoakError::Formation(format!("timed out waiting for {what}")))
+    }
+
+    fn status_on(&self, host: &Host) -> Option<Value> {
+        Api::for_init(host.init_pid().ok()?).get("/skein/v1/cluster").ok()
+    }
+
+    fn unexpected_output(message: String) -> SoakError {
+        SoakError::Formation(message)
+    }
+}

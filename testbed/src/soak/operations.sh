@@ -1,0 +1,209 @@
+#!/bin/bash
+# The operations that the census test and the soak repeat on a node: every function named repeat_*.
+#
+#   operations.sh FUNCTION NAME ADDRESS
+#
+# Each uses the new NAME for its objects, checks that it had its effect, and deletes what it made. ADDRESS is the node's.
+set -Eeuo pipefail
+trap 'echo "line $LINENO: $BASH_COMMAND" >&2' ERR
+
+name=$2
+address=$3
+directory=/srv/$name
+pod='terminationGracePeriodSeconds: 0'
+container='name: c, image: "small:1"'
+server="$container, command: [httpd, -f, -p, '8080', -h, /www]"
+
+apply() { skein apply -f -; }
+api() { curl --silent --show-error --unix-socket /run/skein/agent.sock "http://skein$1" "${@:2}"; }
+fetch() { curl --silent --show-error --max-time 2 --noproxy '*' "$@"; }
+
+# prints TEXT COMMAND...: whatever its exit code.
+prints() {
+    local output
+    output=$("${@:2}" 2>&1) || true
+    [[ $output = *"$1"* ]] || { echo "'${*:2}' did not print '$1': $output" >&2; return 1; }
+}
+
+eventually() {
+    local deadline=$((SECONDS + 90))
+    until "$@" 2>/dev/null; do
+        if [ $SECONDS -ge $deadline ]; then
+            "$@"
+            return
+        fi
+        sleep 0.1
+    done
+}
+
+# abandon TEXT COMMAND...: kills a client once it has printed the text.
+abandon() {
+    "${@:2}" >"$directory/output" 2>&1 &
+    eventually prints "$1" cat "$directory/output"
+    kill -KILL $!
+    wait $! || true
+    rm "$directory/output"
+}
+
+# A pod that is never replaced, so that what its probes and execs leave behind stays.
+prepare() {
+    skein image load /srv/small.tar
+    apply <<YAML
+{apiVersion: v1, kind: Pod, metadata: {name: steady, labels: {app: steady}}, spec: {containers: [
+  {$container, command: [sh, -c, "echo started; httpd -f -p 8080 -h /www"],
+   readinessProbe: {exec: {command: ["true"]}, periodSeconds: 5, timeoutSeconds: 30},
+   livenessProbe: {httpGet: {port: 8080}, periodSeconds: 5, timeoutSeconds: 30}}]}}
+---
+{apiVersion: v1, kind: Service, metadata: {name: steady}, spec: {selector: {app: steady}, ports: [{port: 8080}]}}
+---
+{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: steady}, spec: {rules: [$(ingress_rule steady)]}}
+YAML
+    eventually prints hello fetch --header "host: steady.test" "http://$address/"
+}
+
+ingress_rule() {
+    echo "{host: $1.test, http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: steady, port: {number: 8080}}}}]}}"
+}
+
+repeat_rollout() {
+    apply <<YAML
+{apiVersion: apps/v1, kind: Deployment, metadata: {name: $name}, spec: {selector: {matchLabels: {app: $name}}, strategy: {type: Recreate},
+  template: {metadata: {labels: {app: $name}}, spec: {$pod, containers: [{$server}]}}}}
+YAML
+    skein rollout status "deployment/$name"
+    skein set env "deployment/$name" VERSION=2
+    skein rollout status "deployment/$name"
+    skein delete deployment "$name"
+}
+
+repeat_job_with_volumes() {
+    apply <<YAML
+{apiVersion: v1, kind: Namespace, metadata: {name: $name}}
+---
+{apiVersion: v1, kind: Secret, metadata: {name: s, namespace: $name}, stringData: {key: value}}
+---
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: v, namespace: $name},
+  spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}
+---
+{apiVersion: batch/v1, kind: Job, metadata: {name: j, namespace: $name}, spec: {template: {spec: {$pod, restartPolicy: Never,
+  volumes: [{name: s, secret: {secretName: s}}, {name: v, persistentVolumeClaim: {claimName: v}}, {name: e, emptyDir: {medium: Memory}}],
+  containers: [{$container, command: [sh, -c, "cat /s/key >/v/copy; echo done"],
+    volumeMounts: [{name: s, mountPath: /s}, {name: v, mountPath: /v, subPath: part}, {name: e, mountPath: /e}]}]}}}}
+YAML
+    skein wait --for=condition=Complete job/j --namespace "$name" --timeout=90s
+    skein delete namespace "$name"
+}
+
+repeat_container() {
+    skein network create "$name"
+    skein run --detach --name "$name" --network "$name" --volume "$name:/data" --publish 8080 small:1 sleep 1000
+    skein restart --time 0 "$name"
+    skein cp "$name:/www/index.html" "$directory/"
+    skein rm --force "$name"
+    eventually skein volume rm "$name"
+    eventually skein network rm "$name"
+}
+
+repeat_failed_starts() {
+    prints missing-program skein run --rm small:1 /missing-program
+
+    apply <<<"{apiVersion: v1, kind: Pod, metadata: {name: $name}, spec: {$pod, containers: [{name: c, image: '127.0.0.1:1/$name:1'}]}}"
+    eventually prints ImagePull api "/api/v1/namespaces/default/pods/$name"
+    skein delete pod "$name"
+}
+
+repeat_pod_deleted_while_starting() {
+    apply <<<"{apiVersion: v1, kind: Pod, metadata: {name: $name}, spec: {$pod, containers: [{$server}]}}"
+    skein delete pod "$name" --force
+}
+
+repeat_build() {
+    printf 'FROM small:1\nRUN echo %s >/name\n' "$name" >"$directory/Dockerfile"
+    skein build --tag "$name:1" "$directory"
+    prints "$name" skein run --rm "$name:1" cat /name
+    eventually skein rmi "$name:1"
+
+    printf 'FROM small:1\nRUN exit 37\n' >"$directory/Dockerfile"
+    prints 'code 37' skein build --tag "$name:2" "$directory"
+    skein builder prune --force
+}
+
+repeat_load() {
+    skein tag small:1 "$name:1"
+    skein save --output "$directory/image.tar" "$name:1"
+    skein rmi "$name:1"
+    skein image load "$directory/image.tar"
+    skein rmi "$name:1"
+
+    truncate --size 100000 "$directory/image.tar"
+    prints error skein image load "$directory/image.tar"
+}
+
+repeat_exec() {
+    prints hello skein exec steady -- cat /www/index.html
+    prints missing-program skein exec steady -- /missing-program
+}
+
+repeat_abandoned_streams() {
+    abandon started skein logs --follow steady
+    abandon steady skein get pods --watch
+    abandon Forwarding skein port-forward steady :8080
+
+    # The pipe keeps the input open until the client is killed.
+    mkfifo "$directory/input"
+    abandon running bash -c "exec skein exec -i steady -- sh -c 'echo running; cat' <>$directory/input"
+}
+
+repeat_ingress() {
+    apply <<<"{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: $name}, spec: {rules: [$(ingress_rule "$name")]}}"
+    eventually prints hello fetch --header "host: $name.test" "http://$address/"
+    skein delete ingress "$name"
+}
+
+repeat_service_and_policy() {
+    apply <<YAML
+{apiVersion: v1, kind: Service, metadata: {name: $name}, spec: {type: NodePort, selector: {app: steady}, ports: [{port: 8080}]}}
+---
+{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: $name},
+  spec: {podSelector: {matchLabels: {app: steady}}, ingress: [{ports: [{port: 8080}]}]}}
+YAML
+    eventually prints hello skein exec steady -- busybox timeout 2 wget -qO- "http://$name:8080/"
+    skein delete "service/$name" "networkpolicy/$name"
+}
+
+repeat_custom_resource() {
+    apply <<YAML
+{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: ${name}s.soak.test},
+  spec: {group: soak.test, scope: Cluster, names: {plural: ${name}s, kind: ${name^}},
+    versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]}}
+YAML
+    echo "{apiVersion: soak.test/v1, kind: ${name^}, metadata: {name: one}}" >"$directory/object.yaml"
+    eventually skein apply -f "$directory/object.yaml"
+    skein delete customresourcedefinition "${name}s.soak.test"
+}
+
+repeat_account() {
+    local token
+    skein create serviceaccount "$name"
+    skein create rolebinding "$name" --clusterrole view --serviceaccount "default:$name"
+    token=$(skein create token "$name")
+
+    eventually prints PodList fetch --insecure --header "authorization: Bearer $token" "https://$address:6443/api/v1/namespaces/default/pods"
+    skein delete "serviceaccount/$name" "rolebinding/$name"
+}
+
+repeat_invalid_requests() {
+    prints NotFound api "/api/v1/namespaces/$name/pods/$name"
+    prints 404 api "/apis/$name/v1/$name"
+    prints BadRequest api /api/v1/namespaces/default/configmaps --header 'content-type: application/json' --data "{$name"
+    eventually prints Unauthorized fetch --insecure --header "authorization: Bearer $name" "https://$address:6443/api"
+    eventually prints 404 fetch --include --header "host: $name.test" "http://$address/"
+
+    # Connections that end in the middle of a handshake or a request.
+    printf '\x16\x03\x01' >"/dev/tcp/$address/6443"
+    printf 'GET /' >"/dev/tcp/$address/80"
+}
+
+mkdir "$directory"
+"$1"
+rm -r "$directory"

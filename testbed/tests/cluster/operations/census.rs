@@ -1,0 +1,82 @@
+//! No resource of a node grows with the number of operations. Those with a retention period need `make soak`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use testbed::clock;
+use testbed::soak::Cluster;
+use testbed::soak::census::{Census, Kind, Resource};
+
+use crate::support::world::World;
+
+const NODES: usize = 2;
+/// In this many rounds, every node runs every operation.
+const ROUNDS_PER_BATCH: u64 = NODES as u64;
+const MAX_BATCHES: usize = 4;
+
+type Amounts = BTreeMap<Resource, u64>;
+
+fn amounts(cluster: &Cluster) -> Amounts {
+    let census = Census::total(cluster.census().unwrap().into_values());
+    let checked = census.resources().filter(|resource| resource.retention().is_zero());
+
+    checked.map(|resource| (resource.clone(), census.amount(resource))).collect()
+}
+
+/// Runs a batch, and waits until the clean-up has ended: leftovers in one census could hide a leak in the next.
+fn amounts_after_batch(cluster: &mut Cluster) -> Amounts {
+    for _ in 0..ROUNDS_PER_BATCH {
+        cluster.run_round().unwrap();
+    }
+
+    let mut lowest = amounts(cluster);
+    let mut unchanged_count = 0;
+
+    let settled = clock::poll(Duration::from_secs(120), Duration::from_millis(500), || {
+        let current = amounts(cluster);
+        unchanged_count += 1;
+
+        for (resource, amount) in &mut lowest {
+            let current = current.get(resource).copied().unwrap_or(0);
+
+            // Idle threads end one by one, for a long time.
+            if current < *amount && resource.kind != Kind::Threads {
+                unchanged_count = 0;
+            }
+            *amount = current.min(*amount);
+        }
+
+        (unchanged_count == 3).then_some(())
+    });
+
+    settled.expect("the clean-up ends");
+    lowest
+}
+
+#[test]
+fn repeated_operations_leave_nothing_behind() {
+    let mut cluster = Cluster::start(NODES, &World::config(NODES, "census").directory).unwrap();
+    let mut history = vec![amounts_after_batch(&mut cluster)];
+    let mut leaks = BTreeMap::new();
+
+    // A pool or a rare status code may appear in any one batch, but only a leak grows in all.
+    for _ in 0..MAX_BATCHES {
+        history.push(amounts_after_batch(&mut cluster));
+        leaks.clear();
+
+        for resource in history.last().unwrap().keys() {
+            let series: Vec<u64> =
+                history.iter().map(|amounts| amounts.get(resource).copied().unwrap_or(0)).collect();
+            if series.windows(2).all(|pair| pair[1] >= pair[0] + ROUNDS_PER_BATCH) {
+                leaks.insert(resource.to_string(), series);
+            }
+        }
+
+        if leaks.is_empty() {
+            break;
+        }
+        println!("growing so far: {leaks:?}");
+    }
+
+    assert!(leaks.is_empty(), "these grow with every round: {leaks:?}");
+}

@@ -6,6 +6,7 @@
 pub mod build_cache;
 pub(crate) mod catalog;
 pub mod copies;
+mod incoming;
 pub mod manifests;
 pub mod platforms;
 pub mod private;
@@ -213,6 +214,7 @@ pub struct Images {
     /// One fetch per blob at a time. Waiters then find the blob in the store.
     fetch_locks: parking_lot::Mutex<BTreeMap<Digest, Arc<tokio::sync::Mutex<()>>>>,
     pulls: pulls::Pulls,
+    pub(crate) incoming: incoming::IncomingBlobs,
     pub catalog: catalog::Catalog,
     pub digest_cache: images::build::DigestCache,
     /// Shared by builds, whose blobs are not recorded yet, and held exclusively by garbage collection.
@@ -232,6 +234,7 @@ impl Images {
             pulls: pulls::Pulls::default(),
             catalog,
             digest_cache: Default::default(),
+            incoming: Default::default(),
             build_lock: Default::default(),
             collection_lock: Default::default(),
         }

@@ -69,9 +69,13 @@ pub async fn collect(runtime: &Runtime, images: &Images, scope: Scope) -> Outcom
         let _ = clock::blocking(move || files::remove_tree(&directories)).await;
     }
 
+    // This precedes the view, so that a pull that ends meanwhile is in one of the two.
+    let incoming = images.incoming.list();
+
     // With an incomplete state, everything would look like garbage.
     let Ok(view) = images.objects.view(Freshness::Linearizable).await else { return Outcome::Deferred };
-    let Some(live) = live_blobs(images, &view, scope).await else { return Outcome::Deferred };
+    let Some(mut live) = live_blobs(images, &view, scope).await else { return Outcome::Deferred };
+    live.extend(incoming);
 
     match runtime.collect_garbage(live, MIN_AGE).await {
         Ok(garbage) if garbage.blobs.is_empty() && garbage.layers.is_empty() => {}

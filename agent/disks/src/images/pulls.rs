@@ -283,6 +283,9 @@ impl Images {
             let blobs: Vec<_> = resolved_images.iter().flat_map(|resolved| resolved.blobs.clone()).collect();
             check_space(&cluster.config.data, &blobs)?;
 
+            let manifests = resolved_images.iter().map(|resolved| resolved.manifest);
+            let _protection = self.incoming.protect(blobs.iter().map(|(digest, _)| *digest).chain(manifests));
+
             // Each manifest's first blob is its config, not a layer.
             let layers: Vec<_> =
                 resolved_images.iter().flat_map(|resolved| resolved.blobs.iter().skip(1).copied()).collect();

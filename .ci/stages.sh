@@ -62,6 +62,7 @@ test_stage waits 10 "" "All other slow tests, such as key rotation under faults 
 
 stage chaos 6 package "The store's consistency under faults" 'make chaos-store PROFILE=dist SECONDS=300'
 stage chaos-cluster 22 package "Workloads, images, fencing and networks under faults" 'make chaos PROFILE=dist MINUTES=20 SEED=$seed'
+stage soak 17 package "No resource without a retention period grows under steady churn" 'make soak PROFILE=dist HOURS=0.25'
 stage seeds 10 "" "New seeds of the Raft simulator" 'make sim SEEDS=1500 FROM=$seed'
 stage seeds-replicated 10 "" "More seeds of the simulation of replicated volumes" \
     'SKEIN_SIM_SEEDS=30000 scripts/cargo-test.sh --profile sim -p control --lib replication::simulation'

@@ -70,7 +70,7 @@ pub async fn collect(runtime: &Runtime, images: &Images, scope: Scope) -> Outcom
     }
 
     // This precedes the view, so that a pull that ends meanwhile is in one of the two.
-    let incoming = images.incoming.list();
+    let incoming = images.incoming.digests();
 
     // With an incomplete state, everything would look like garbage.
     let Ok(view) = images.objects.view(Freshness::Linearizable).await else { return Outcome::Deferred };

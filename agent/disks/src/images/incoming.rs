@@ -21,7 +21,7 @@ impl IncomingBlobs {
         protection
     }
 
-    pub fn list(&self) -> Vec<Digest> {
+    pub fn digests(&self) -> Vec<Digest> {
         self.0.lock().iter().filter_map(Weak::upgrade).flat_map(|blobs| blobs.to_vec()).collect()
     }
 }
@@ -38,9 +38,9 @@ mod tests {
         let second = incoming.protect([shared]);
 
         drop(first);
-        assert_eq!(incoming.list(), [shared]);
+        assert_eq!(incoming.digests(), [shared]);
 
         drop(second);
-        assert!(incoming.list().is_empty());
+        assert!(incoming.digests().is_empty());
     }
 }

@@ -20,6 +20,7 @@ use raft::eraftpb::{Entry, EntryType};
 use crate::codec::{self, CodecError};
 use crate::ids::NodeId;
 use crate::limits;
+use crate::state::State;
 
 /// The pseudo node ID of a feed. Appends built from feed batches come from it, and Raft's responses go to it.
 pub(crate) const FEED_NODE_ID: u64 = u64::MAX;
@@ -131,7 +132,8 @@ pub(crate) enum FeedMessage {
     Batch(Batch),
     /// Obsolete: never sent, and rejected if received.
     Snapshot(WholeSnapshot),
-    /// The subscriber's durable index. `fits` is false if a batch did not continue from it.
+    /// The subscriber's durable index, or its volatile one while its disk is blocked. This only controls the
+    /// flow. `fits` is false if a batch did not continue from it.
     Ack { index: u64, fits: bool },
     /// Rejects a subscription and suggests other feeders.
     Rejected { reason: RejectReason, others: Vec<NodeId> },
@@ -189,7 +191,7 @@ impl FeedEntry {
         FeedEntry { kind, term: entry.term, data: entry.data, context: entry.context }
     }
 
-    fn into_entry(self, index: u64) -> Entry {
+    pub(crate) fn into_entry(self, index: u64) -> Entry {
         Entry {
             entry_type: i32::from(self.kind),
             term: self.term,
@@ -198,6 +200,12 @@ impl FeedEntry {
             context: self.context,
             ..Entry::default()
         }
+    }
+}
+
+impl LogPosition {
+    pub(crate) fn of(state: &State) -> LogPosition {
+        LogPosition { index: state.applied_index, term: state.applied_term, hash: state.hash }
     }
 }
 
@@ -223,6 +231,11 @@ impl Batch {
     /// Whether the batch carries only the feeder's status.
     pub(crate) fn is_status_only(&self) -> bool {
         self.entries.is_empty() && self.after.0 == 0
+    }
+
+    /// The size of the entries' data.
+    pub(crate) fn data_bytes(&self) -> u64 {
+        self.entries.iter().map(|entry| entry.data.len() as u64).sum()
     }
 
     /// The index of the batch's last entry.

@@ -15,6 +15,8 @@
 //! A driver without a second thread calls [`Replica::advance`] instead of steps 3 and 4. It then sends no
 //! heartbeats during a sync, so a slow disk causes elections.
 //!
+//! While the disk is full or hangs, [`Replica::newest_view`] and [`Replica::read_newest`] keep readers current.
+//!
 //! Read `replica` first, then `log`, then `state`. The driver is responsible for forwarding and retrying
 //! proposals, failure detection, authentication and encryption.
 

@@ -100,6 +100,10 @@ pub enum Bug {
     StaleFeedUncommitted,
     /// A feed batch is appended even though it leaves a gap in the log.
     StaleFeedWithGap,
+    /// Entries that were only applied in memory satisfy a read of the durable state.
+    VolatileCountsAsDurable,
+    /// The membership of the volatile state replaces the durable one.
+    VolatileMembersUsed,
     /// State hashes are not compared with the feeder's.
     FeedsNotCompared,
     /// A leader that has lost contact with a quorum does not step down.
@@ -110,7 +114,7 @@ pub enum Bug {
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 49] = [
+    pub const ALL: [Bug; 51] = [
         Bug::VoteBeforeSync,
         Bug::AppendAckBeforeSync,
         Bug::VoteNotWritten,
@@ -157,6 +161,8 @@ impl Bug {
         Bug::ForeignProposals,
         Bug::StaleFeedUncommitted,
         Bug::StaleFeedWithGap,
+        Bug::VolatileCountsAsDurable,
+        Bug::VolatileMembersUsed,
         Bug::FeedsNotCompared,
         Bug::NoCheckQuorum,
         Bug::NoPreVote,

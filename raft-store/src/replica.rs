@@ -20,6 +20,7 @@ mod slow_disk;
 mod status;
 #[cfg(test)]
 mod tests;
+mod volatile;
 mod writing;
 
 use raft::eraftpb::{Entry, Message, MessageType};
@@ -52,8 +53,9 @@ use housekeeping::Housekeeping;
 use installing::ReceivedSnapshot;
 use membership::Membership;
 use proposals::Proposals;
-use reads::Reads;
+use reads::{ReadSource, Reads};
 use slow_disk::SlowDisk;
+use volatile::Volatile;
 use writing::Writes;
 
 /// One replica of the store. The crate documentation explains how a driver runs it.
@@ -63,6 +65,7 @@ pub struct Replica<D: Disk> {
     log: LogSlot<D>,
     node: RawNode<MemoryStorage>,
     state: State,
+    volatile: Volatile,
     /// The last index reported in an `Effect::Applied`, or the applied index at startup.
     reported_index: u64,
     proposals: Proposals,
@@ -190,7 +193,7 @@ impl<D: Disk> Replica<D> {
         result.map(|()| std::mem::take(&mut self.effects))
     }
 
-    /// The latest view. After `persist` or an error, it may be newer than the last `Effect::Applied`.
+    /// The latest view whose entries are on disk. After `persist` or an error, it may be newer than the last `Effect::Applied`.
     pub fn view(&self) -> View {
         self.node.store().view().clone()
     }
@@ -211,7 +214,7 @@ impl<D: Disk> Replica<D> {
             Input::Tick => self.tick(),
             Input::Message { from, bytes } => self.receive(from, &bytes),
             Input::Propose { id, command } => self.enqueue_request(id, Request::Propose(command)),
-            Input::Read { id } => self.reads.enqueue(id, self.now),
+            Input::Read { id } => self.reads.enqueue(id, ReadSource::Durable, self.now),
             Input::ChangeMembers { id, changes } => self.enqueue_request(id, Request::ChangeMembers(changes)),
             Input::Unreachable { peer } => self.node.report_unreachable(peer.0),
             Input::SnapshotSent { peer, ok } => self.report_snapshot(peer, ok),
@@ -271,6 +274,7 @@ impl<D: Disk> Replica<D> {
             Verdict::StepSnapshot(_)
                 if !self.log.expect_idle().has_free_space(prost::Message::encoded_len(&message) as u64) =>
             {
+                self.record_refused_snapshot();
                 return self.reject(from, "not enough disk space for the snapshot");
             }
             Verdict::StepSnapshot(state) => self.incoming_state = Some(state),
@@ -363,6 +367,7 @@ impl<D: Disk> Replica<D> {
         self.send_snapshot_notices();
         self.serve_subscribers();
         self.compact_memory_log();
+        self.release_volatile();
         self.report_changes();
         Ok(())
     }
@@ -413,9 +418,12 @@ impl<D: Disk> Replica<D> {
         self.flush_proposals();
         self.leave_joint_state();
 
-        let through_raft = self.is_leader() || self.is_member();
-        if let Some(context) = self.reads.begin_rounds(&mut self.node, self.now, through_raft) {
-            self.request_read_index(context);
+        // A member that follows in memory may have been removed, and Raft would not respond to it.
+        let through_raft = self.is_leader() || (self.is_member() && !self.follows_in_memory());
+        if let Some(leader) = self.known_leader()
+            && let Some(context) = self.reads.begin_rounds(&mut self.node, self.now, through_raft)
+        {
+            self.request_read_index(leader, context);
         }
 
         self.set_election_timeout();
@@ -447,7 +455,7 @@ impl<D: Disk> Replica<D> {
     }
 
     fn report_changes(&mut self) {
-        let current_role = (self.log.hard_state().term, self.role(), self.leader());
+        let current_role = (self.log.hard_state().term, self.role(), self.known_leader());
         if current_role != self.reported_role {
             self.reported_role = current_role;
             self.reads.leader_changed();
@@ -456,11 +464,19 @@ impl<D: Disk> Replica<D> {
         }
 
         self.fail_lost_requests();
-        self.reads.release(self.state.applied_index, self.state.revision, &mut self.effects);
+        self.release_reads();
 
         if self.reported_index != self.state.applied_index {
             self.reported_index = self.state.applied_index;
             self.effects.push(Effect::Applied { view: self.view() });
+        }
+    }
+
+    fn release_reads(&mut self) {
+        for source in [ReadSource::Durable, ReadSource::Newest] {
+            let is_durable = source == ReadSource::Durable && !planted!(VolatileCountsAsDurable);
+            let state = if is_durable { &self.state } else { self.newest_state() };
+            self.reads.release(source, state.applied_index, state.revision, &mut self.effects);
         }
     }
 

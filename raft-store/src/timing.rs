@@ -54,6 +54,8 @@ pub const STALLED_SYNC_MS: u64 = 1_000;
 pub const SLOWER_THAN_QUORUM: u64 = 4;
 /// A leader's disk has stalled if it is this far behind the other voters, however slow they are.
 pub const BEHIND_QUORUM_MS: u64 = 10_000;
+/// A replica whose disk job has run for this long follows the cluster in memory, and feeds nobody.
+pub const STALLED_DISK_MS: u64 = 3_000;
 /// The longest sync of a vote that an election waits for.
 pub const VOTE_SYNC_MS: u64 = 5_000;
 /// The longest pause in writes that a slow disk waits for before it stores the commit index alone.
@@ -114,6 +116,8 @@ pub const FEED_INSTALL_MS: u64 = 5_000;
 pub const TRANSFER_STALL_MS: u64 = 15_000;
 /// The delay before retrying a snapshot that did not fit on the subscriber's disk.
 pub const DISK_FULL_RETRY_MS: u64 = 5_000;
+/// After such a snapshot, a replica follows in memory for at least this long, which covers the retry.
+pub const SNAPSHOT_SPACE_CHECK_MS: u64 = 2 * DISK_FULL_RETRY_MS;
 
 /// How long a learner has to catch up before its promotion is abandoned.
 pub const PROMOTION_MS: u64 = 5_000;

@@ -59,6 +59,17 @@ impl PartialSnapshot {
         self.last_entry
     }
 
+    /// Whether a chunk from this feeder and stream is a part of this snapshot.
+    pub(crate) fn includes(&self, source: (NodeId, u64), chunk: &SnapshotChunk) -> bool {
+        self.source() == source && self.last_entry == chunk.last_entry
+    }
+
+    /// Whether it is a delayed chunk of a snapshot that the feeder has abandoned. It must be ignored, because
+    /// the feeder will not resend the acknowledged chunks of this one.
+    pub(crate) fn supersedes(&self, source: (NodeId, u64), chunk: &SnapshotChunk) -> bool {
+        self.source() == source && self.last_entry > chunk.last_entry
+    }
+
     /// The feeder's term.
     pub(crate) fn term(&self) -> u64 {
         self.term

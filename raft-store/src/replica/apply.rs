@@ -12,6 +12,46 @@ use crate::disk::Disk;
 use crate::effect::{Effect, Fatal};
 use crate::ids::Epoch;
 use crate::members::Members;
+use crate::version::Version;
+
+/// What a committed entry asks for.
+pub(super) enum Content {
+    /// A new leader's first entry.
+    Empty,
+    Command(Command),
+    Members(ConfChangeV2),
+}
+
+impl Content {
+    /// Fails if the entry needs a binary that supports a cluster version above `newest`.
+    pub(super) fn decode(entry: &Entry, newest: Version) -> Result<Content, Fatal> {
+        let index = entry.index;
+        let data = entry.data.as_slice();
+
+        let change = match EntryType::from_i32(entry.entry_type) {
+            Some(EntryType::EntryConfChange) => ConfChange::decode(data).map(as_v2),
+            Some(EntryType::EntryConfChangeV2) => ConfChangeV2::decode(data),
+            Some(EntryType::EntryNormal) if data.is_empty() => return Ok(Content::Empty),
+            Some(EntryType::EntryNormal) => return decode_command(entry, newest).map(Content::Command),
+            None => return Err(Fatal::Consensus(format!("entry {index} has an unknown type"))),
+        };
+
+        change.map(Content::Members).map_err(|error| Fatal::Consensus(format!("entry {index}: {error}")))
+    }
+}
+
+fn decode_command(entry: &Entry, newest: Version) -> Result<Command, Fatal> {
+    let index = entry.index;
+    let command =
+        codec::decode_command_for(&entry.data, newest).map_err(|source| Fatal::Command { index, source })?;
+
+    match command {
+        Command::SetVersion { version: needed, .. } if needed > newest => {
+            Err(Fatal::Command { index, source: CodecError::ClusterVersion { needed, newest } })
+        }
+        command => Ok(command),
+    }
+}
 
 impl<D: Disk> Replica<D> {
     /// Applies the committed entries, as far as they may be.
@@ -59,36 +99,21 @@ impl<D: Disk> Replica<D> {
     }
 
     fn apply_by_type(&mut self, entry: &Entry) -> Result<(), Fatal> {
-        match EntryType::from_i32(entry.entry_type) {
-            Some(EntryType::EntryConfChange) => {
-                let change = ConfChange::decode(entry.data.as_slice()).map(as_v2);
-                self.apply_members(entry, change)
-            }
-            Some(EntryType::EntryConfChangeV2) => {
-                self.apply_members(entry, ConfChangeV2::decode(entry.data.as_slice()))
-            }
-            Some(EntryType::EntryNormal) if entry.data.is_empty() => {
+        match Content::decode(entry, self.config.supported.newest)? {
+            Content::Empty => {
                 self.state.mark_applied(entry.index, entry.term, &entry.data);
                 self.fail_superseded_change(entry.index, entry.term);
-                Ok(())
             }
-            Some(EntryType::EntryNormal) => self.apply_command(entry),
-            None => Err(Fatal::Consensus(format!("entry {} has an unknown type", entry.index))),
+            Content::Command(command) => self.apply_command(entry, command),
+            Content::Members(change) => self.apply_members(entry, &change),
         }
+
+        Ok(())
     }
 
-    fn apply_command(&mut self, entry: &Entry) -> Result<(), Fatal> {
+    fn apply_command(&mut self, entry: &Entry, command: Command) {
         let index = entry.index;
         let term = entry.term;
-
-        let newest = self.config.supported.newest;
-        let command = codec::decode_command_for(&entry.data, newest)
-            .map_err(|source| Fatal::Command { index, source })?;
-        if let Command::SetVersion { version: needed, .. } = command
-            && needed > newest
-        {
-            return Err(Fatal::Command { index, source: CodecError::ClusterVersion { needed, newest } });
-        }
 
         let begins_epoch =
             matches!(command, Command::Epoch { term: epoch_term } if epoch_term == self.node.raft.term);
@@ -105,20 +130,13 @@ impl<D: Disk> Replica<D> {
         if let Some(id) = self.proposals.take_applied(index, term) {
             self.effects.push(Effect::Answer { id, outcome });
         }
-
-        Ok(())
     }
 
-    fn apply_members(
-        &mut self,
-        entry: &Entry,
-        change: Result<ConfChangeV2, prost::DecodeError>,
-    ) -> Result<(), Fatal> {
-        let change = change.map_err(|error| Fatal::Consensus(format!("entry {}: {error}", entry.index)))?;
+    fn apply_members(&mut self, entry: &Entry, change: &ConfChangeV2) {
         // Raft may immediately request a snapshot for a lagging peer.
         self.share_state();
 
-        match self.node.apply_conf_change(&change) {
+        match self.node.apply_conf_change(change) {
             Ok(conf) => self.state.set_members(Members::from_raft(&conf)),
             // The change is invalid for the current membership. Every replica ignores it in the same way.
             Err(error) => tracing::warn!(index = entry.index, %error, "Raft rejected a membership entry"),
@@ -127,8 +145,6 @@ impl<D: Disk> Replica<D> {
         self.node.mut_store().release_state();
         self.state.mark_applied(entry.index, entry.term, &entry.data);
         self.on_members_applied(entry.index, entry.term);
-
-        Ok(())
     }
 }
 

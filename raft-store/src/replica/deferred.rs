@@ -108,6 +108,14 @@ impl<D: Disk> Replica<D> {
             Ok(message) => message,
             Err(error) => return self.reject(from, &error.to_string()),
         };
+        let message = match message {
+            Payload::Feed(stream, message) => {
+                let Some(message) = self.divert_to_memory(from, stream, message) else { return };
+                Payload::Feed(stream, message)
+            }
+            message => message,
+        };
+
         if !needs_idle_disk(&message) {
             return self.handle_message(from, message);
         }

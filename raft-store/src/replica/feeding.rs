@@ -109,14 +109,17 @@ impl<D: Disk> Replica<D> {
     /// Leaves the feeder or subscribes to a new one, as needed. Called on every tick.
     pub(super) fn update_subscription(&mut self) {
         let status = self.replica_status();
-        let change = self.follower.select_feeder(self.now, status, &self.state.members.voters);
+        // The leader's appends do not reach the volatile state, so a member then needs a feed like an observer.
+        let feed_status =
+            ReplicaStatus { is_member: status.is_member && !self.follows_in_memory(), ..status };
+        let change = self.follower.select_feeder(self.now, feed_status, &self.state.members.voters);
         if let Some((feeder, stream)) = change.left {
             self.send_feed(feeder, stream, &FeedMessage::Leave);
         }
 
         if let Some((feeder, stream)) = change.subscribed {
             let scope = feed::Scope::Full;
-            let from = self.applied_position();
+            let from = self.feed_position();
             self.send_feed(feeder, stream, &FeedMessage::Subscribe { scope, from });
         }
 
@@ -194,11 +197,9 @@ impl<D: Disk> Replica<D> {
     }
 
     /// Requests a read index with a feed message, because Raft would not respond to a non-member.
-    pub(super) fn request_read_index(&mut self, context: ReadContext) {
-        if let Some(leader) = self.leader() {
-            let ReadContext { boot, counter, .. } = context;
-            self.send_feed(leader, 0, &FeedMessage::ReadIndexRequest { boot, counter });
-        }
+    pub(super) fn request_read_index(&mut self, leader: NodeId, context: ReadContext) {
+        let ReadContext { boot, counter, .. } = context;
+        self.send_feed(leader, 0, &FeedMessage::ReadIndexRequest { boot, counter });
     }
 
     /// Asks the feeder to skip batching, because a read here or on a subscriber is waiting for `index`.
@@ -245,7 +246,7 @@ impl<D: Disk> Replica<D> {
         }
 
         let expected_hash = batch.hash.map(|hash| (batch.end(), hash));
-        let bytes = batch.entries.iter().map(|entry| entry.data.len() as u64).sum();
+        let bytes = batch.data_bytes();
         match follow::check_batch(batch, raft.id, raft.term, &raft.raft_log) {
             BatchCheck::Step(message) => {
                 self.follower.record_batch(bytes);
@@ -292,7 +293,7 @@ impl<D: Disk> Replica<D> {
     }
 
     /// Reports that this replica and its feeder have diverged, and leaves that feeder.
-    fn report_divergence(&mut self, index: u64) {
+    pub(super) fn report_divergence(&mut self, index: u64) {
         let Some((feeder, stream)) = self.follower.record_divergence(self.now, index) else { return };
         tracing::error!(%feeder, index, "this node's state differs from its replication source, which should never happen; \
             replication from that source has stopped. The leader compares all nodes and reports the \
@@ -302,6 +303,8 @@ impl<D: Disk> Replica<D> {
         // The leader that this feeder named may have diverged too, so do not serve reads that it confirmed.
         if !self.is_member() {
             self.node.raft.leader_id = raft::INVALID_ID;
+        }
+        if !self.is_member() || self.follows_in_memory() {
             self.reads.discard_confirmations();
         }
     }
@@ -346,19 +349,14 @@ impl<D: Disk> Replica<D> {
     }
 
     /// Whether the feeder is responsive and knows a leader.
-    fn is_feeder_current(&self) -> bool {
+    pub(super) fn is_feeder_current(&self) -> bool {
         self.follower.feeder_status().is_some_and(|(_, status, _)| status.leader != 0)
             && !self.follower.is_silent(self.now)
     }
 
     /// False if the disk is full or has stalled. Subscribers are then better served by another node.
     fn can_store_entries(&self) -> bool {
-        !self.log.is_disk_full() && self.writes.running_ms(self.now) < timing::SUBSCRIBER_TIMEOUT_MS
-    }
-
-    fn applied_position(&self) -> LogPosition {
-        let state = &self.state;
-        LogPosition { index: state.applied_index, term: state.applied_term, hash: state.hash }
+        !self.lacks_space() && !self.is_disk_stalled()
     }
 
     /// The voters to suggest as feeders, with the leader last.
@@ -380,7 +378,7 @@ impl<D: Disk> Replica<D> {
         let context = FeederContext {
             log: self.node.store(),
             recent_hashes: &self.recent_hashes,
-            applied: self.applied_position(),
+            applied: LogPosition::of(&self.state),
             status: FeederStatus {
                 term: raft.term,
                 leader,

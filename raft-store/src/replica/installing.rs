@@ -71,20 +71,15 @@ impl<D: Disk> Replica<D> {
         let last_entry = chunk.last_entry;
         let source = (from, stream);
 
-        // Ignore a delayed chunk of a snapshot that the feeder has abandoned. The feeder will not resend the
-        // acknowledged chunks of the newer one.
-        let is_newer =
-            |partial: &PartialSnapshot| partial.source() == source && partial.last_entry() > last_entry;
-        if self.partial_snapshot.as_ref().is_some_and(is_newer) {
+        if self.partial_snapshot.as_ref().is_some_and(|partial| partial.supersedes(source, &chunk)) {
             return;
         }
 
-        let is_same =
-            |partial: &PartialSnapshot| partial.source() == source && partial.last_entry() == last_entry;
-        let mut partial = match self.partial_snapshot.take().filter(is_same) {
-            Some(partial) => partial,
-            None => PartialSnapshot::new(from, stream, last_entry, self.state.objects.clone()),
-        };
+        let mut partial =
+            match self.partial_snapshot.take().filter(|partial| partial.includes(source, &chunk)) {
+                Some(partial) => partial,
+                None => PartialSnapshot::new(from, stream, last_entry, self.state.objects.clone()),
+            };
 
         if let Some(response) = partial.receive(chunk) {
             self.send_feed(
@@ -115,6 +110,7 @@ impl<D: Disk> Replica<D> {
         let (index, _) = partial.last_entry();
         let has_space = self.write_chunks(&mut partial)?;
         if !has_space {
+            self.record_refused_snapshot();
             self.reject(from, "not enough disk space for the replicated snapshot");
             self.send_feed(
                 from,
@@ -177,13 +173,18 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// Discards an invalid snapshot, and avoids its feeder for a long time.
+    /// Discards an invalid snapshot.
     fn reject_snapshot(&mut self, from: NodeId) -> Result<(), Fatal> {
+        self.ban_feeder(from);
+        Ok(self.log.expect_idle().discard_feed_snapshot()?)
+    }
+
+    /// Avoids the feeder of an invalid snapshot for a long time.
+    pub(super) fn ban_feeder(&mut self, from: NodeId) {
         self.reject(from, "invalid replicated snapshot");
         if let Some((feeder, stream)) = self.follower.ban_feeder(self.now) {
             self.send_feed(feeder, stream, &FeedMessage::Leave);
         }
-        Ok(self.log.expect_idle().discard_feed_snapshot()?)
     }
 
     /// Installs a received snapshot if it is newer. Call this only while the disk is idle, because it

@@ -141,6 +141,7 @@ impl<D: Disk> Replica<D> {
             log: LogSlot::Idle(Box::new(log)),
             node,
             state,
+            volatile: Default::default(),
         };
 
         replica.set_election_timeout();

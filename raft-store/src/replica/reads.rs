@@ -4,7 +4,7 @@
 //! Every attempt has its own context, because Raft would answer a reused context with the older index. Leader
 //! leases are not used.
 
-use raft::{INVALID_ID, RawNode, ReadState, StateRole};
+use raft::{RawNode, ReadState, StateRole};
 
 use crate::effect::{Effect, ReadFailure};
 use crate::ids::{Millis, NodeId, ReadId, Revision};
@@ -40,10 +40,24 @@ impl ReadContext {
     }
 }
 
-/// One read index request, and the reads that wait for it with their arrival times.
+/// The state that a read is served from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReadSource {
+    Durable,
+    /// The volatile state, if that is newer.
+    Newest,
+}
+
+struct PendingRead {
+    id: ReadId,
+    source: ReadSource,
+    arrived: Millis,
+}
+
+/// One read index request, and the reads that wait for it.
 struct Round {
     context: ReadContext,
-    reads: Vec<(ReadId, Millis)>,
+    reads: Vec<PendingRead>,
     started: Millis,
     /// The `backoff` at that time.
     backoff: u64,
@@ -53,7 +67,7 @@ struct Round {
 /// All pending reads.
 pub(super) struct Reads {
     next_context: ReadContext,
-    waiting: Vec<(ReadId, Millis)>,
+    waiting: Vec<PendingRead>,
     rounds: Vec<Round>,
     /// Multiplies the retry timeout. A retry discards the request before it, so with a fixed timeout no read would
     /// ever succeed over a slower link.
@@ -67,11 +81,11 @@ impl Reads {
         Reads { next_context, waiting: Vec::new(), rounds: Vec::new(), backoff: 1, now: Millis(0) }
     }
 
-    pub(super) fn enqueue(&mut self, id: ReadId, now: Millis) {
-        self.waiting.push((id, now));
+    pub(super) fn enqueue(&mut self, id: ReadId, source: ReadSource, now: Millis) {
+        self.waiting.push(PendingRead { id, source, arrived: now });
     }
 
-    /// Requests a read index for all waiting reads, if a leader is known. A non-member cannot use Raft for
+    /// Requests a read index for all waiting reads. A leader must be known. A non-member cannot use Raft for
     /// this, and sends the returned context to the leader itself.
     pub(super) fn begin_rounds(
         &mut self,
@@ -79,7 +93,9 @@ impl Reads {
         now: Millis,
         through_raft: bool,
     ) -> Option<ReadContext> {
-        if self.waiting.is_empty() || self.rounds.len() >= MAX_ROUNDS || node.raft.leader_id == INVALID_ID {
+        // A confirmed round may wait long for a blocked disk, and must not hold up reads from memory.
+        let in_flight = self.rounds.iter().filter(|round| round.index.is_none());
+        if self.waiting.is_empty() || in_flight.count() >= MAX_ROUNDS {
             return None;
         }
 
@@ -127,14 +143,23 @@ impl Reads {
         }
     }
 
-    /// Releases the reads whose read index has been applied.
-    pub(super) fn release(&mut self, applied: u64, revision: Revision, effects: &mut Vec<Effect>) {
-        let is_ready = |round: &mut Round| {
+    /// Releases the reads from `source` whose read index it has applied.
+    pub(super) fn release(
+        &mut self,
+        source: ReadSource,
+        applied: u64,
+        revision: Revision,
+        effects: &mut Vec<Effect>,
+    ) {
+        let is_ready = |round: &&mut Round| {
             round.index.is_some_and(|index| index <= applied || planted!(ReadBeforeApply))
         };
-        for round in self.rounds.extract_if(.., is_ready) {
-            effects.extend(round.reads.into_iter().map(|(id, _)| Effect::ReadReady { id, revision }));
+        for round in self.rounds.iter_mut().filter(is_ready) {
+            let reads = round.reads.extract_if(.., |read| read.source == source);
+            effects.extend(reads.map(|read| Effect::ReadReady { id: read.id, revision }));
         }
+
+        self.rounds.retain(|round| !round.reads.is_empty());
     }
 
     /// Retries unanswered requests, and fails reads that have timed out.
@@ -155,9 +180,9 @@ impl Reads {
         self.retry(is_due);
 
         let is_late =
-            |read: &mut (ReadId, Millis)| now.since(read.1) >= timing::READ_DEADLINE_MS * timeout_factor;
+            |read: &mut PendingRead| now.since(read.arrived) >= timing::READ_DEADLINE_MS * timeout_factor;
         let take_late_reads =
-            |reads: &mut Vec<(ReadId, Millis)>| reads.extract_if(.., is_late).collect::<Vec<_>>();
+            |reads: &mut Vec<PendingRead>| reads.extract_if(.., is_late).collect::<Vec<_>>();
         let mut failed_reads = take_late_reads(&mut self.waiting);
         for round in &mut self.rounds {
             failed_reads.extend(take_late_reads(&mut round.reads));
@@ -165,7 +190,7 @@ impl Reads {
 
         self.rounds.retain(|round| !round.reads.is_empty());
         let reason = ReadFailure::Timeout;
-        effects.extend(failed_reads.into_iter().map(|(id, _)| Effect::ReadFailed { id, reason }));
+        effects.extend(failed_reads.into_iter().map(|read| Effect::ReadFailed { id: read.id, reason }));
     }
 
     /// Retries all requests, because raft-rs silently drops them when the leader changes.

@@ -1,6 +1,7 @@
 //! Behaviour when the disk is full or slow. In both cases a leader transfers leadership. On a full disk,
 //! reserved space keeps the log working for a while, writes are rejected, and entries from the leader are
 //! dropped until they are resent. Nothing is lost, and nothing is acknowledged before it is durable.
+//! Readers get the dropped entries through `volatile`.
 //!
 //! A full disk still takes the essential entries: a new leader's empty entry, its epoch, and membership
 //! changes. Otherwise two full disks of three would also stop reads, and the replacement of those voters.
@@ -95,6 +96,11 @@ impl<D: Disk> Replica<D> {
         self.log.is_disk_full()
     }
 
+    /// Whether the running disk job has taken so long that readers and subscribers should not wait for it.
+    pub(super) fn is_disk_stalled(&self) -> bool {
+        self.writes.running_ms(self.now) >= timing::STALLED_DISK_MS
+    }
+
     /// Trims an append to what a full disk accepts: the leader's internal entries, and the client entries before them
     /// if there is enough headroom. Otherwise two full disks out of three would keep a leader from serving reads and
     /// from replacing those voters. Returns whether to accept the append; one without entries is always accepted.
@@ -164,6 +170,7 @@ impl<D: Disk> Replica<D> {
 
         self.slow_disk.last_check = self.now;
         self.slow_disk.is_reserve_due = self.log.is_disk_full();
+        self.check_snapshot_space();
 
         if !self.log.is_disk_full() {
             self.slow_disk.transfers_while_full = 0;

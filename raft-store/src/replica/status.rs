@@ -14,7 +14,7 @@ pub(super) fn collect<D: Disk>(replica: &Replica<D>) -> Status {
         id: replica.config.id,
         term: replica.log.hard_state().term,
         role: replica.role(),
-        leader: replica.leader(),
+        leader: replica.known_leader(),
         commit: raft.raft_log.committed,
         applied: replica.state.applied_index,
         last_index: raft.raft_log.last_index(),

@@ -194,6 +194,7 @@ impl<D: Disk> Replica<D> {
     pub(super) fn replace_state(&mut self, state: State) {
         self.state = state;
         self.unapplied.clear();
+        self.record_installed_snapshot();
         self.writes = Writes::new(self.log.hard_state());
 
         self.marks = Marks::default();

@@ -12,6 +12,7 @@ use raft_store::*;
 use rand::Rng;
 
 use crate::faults::{FaultMix, NODES, change_members};
+use crate::volatile;
 use crate::world::{Event, World};
 
 /// The default virtual duration of the first phase. The environment can override it.
@@ -387,6 +388,10 @@ fn sweep(seeds: Range<u64>, chaos_ms: u64, repeat_every: u64, threads: usize) {
 
     let rarest_count = report.deletes.min(report.expired).min(report.closed as u64);
     assert!(runs < 20 || rarest_count > 2 * report.runs, "the runs do too little");
+
+    for kind in [volatile::ADVANCED, volatile::LOST] {
+        assert!(runs < 20 || report.counters.contains_key(kind), "the runs had no {kind}");
+    }
 }
 
 /// Stops the other threads after their current run if one thread fails.

@@ -20,8 +20,10 @@
 //! - A3: A retried request is applied once.
 //! - A4: Watch events arrive in order, once, complete and without gaps.
 //! - A5: Lists and watches agree.
-//! - A6: Local reads on a node never go back in time, even across restarts.
+//! - A6: Local reads of the durable state never go back in time, even across restarts.
 //! - A7: A key never expires before its TTL, by the clock of the leader that expires it.
+//! - A8: What a replica applies only in memory is durable elsewhere. Reads of it go back in time only between a
+//!   restart and the first linearizable read.
 //! - L1: The cluster makes progress once a majority is healed, and converges once all nodes are.
 //! - L2: An isolated leader steps down, and a returning node does not depose the leader.
 //!
@@ -135,6 +137,18 @@ impl Checks {
 
         let hash = *self.hashes.entry(index).or_insert_with(|| view.hash());
         assert_eq!(hash, view.hash(), "C2: {node} differs from others at index {index}");
+
+        self.check_watch(node, view);
+    }
+
+    /// A8: a state in memory equals one that a replica has applied from its log. A4 holds for it too.
+    pub fn check_volatile_view(&mut self, node: NodeId, view: &View) {
+        let (index, _) = view.applied();
+        assert!(index <= self.highest_applied, "A8: {node} is at index {index}, which nobody has stored");
+
+        // A replica reports only the last index of a round, so one of them may be reported later, or never.
+        let hash = *self.hashes.entry(index).or_insert_with(|| view.hash());
+        assert_eq!(hash, view.hash(), "C2: {node} differs from others at index {index}, in memory");
 
         self.check_watch(node, view);
     }

@@ -541,7 +541,12 @@ fn read(world: &mut World) {
     let hot = world.rng.random_range(0..HOT_KEYS);
     let pending = PendingRead { node, floor: world.clients.newest_revision, hot, called: world.now };
     world.clients.reads.insert(id, pending);
-    world.input(node, Input::Read { id });
+
+    if id.0.is_multiple_of(2) {
+        crate::volatile::start_newest_read(world, node, id);
+    } else {
+        world.input(node, Input::Read { id });
+    }
 }
 
 /// Occasionally has the leader compact the history, as it would by age.

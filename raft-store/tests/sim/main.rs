@@ -1,8 +1,8 @@
 //! Deterministic simulation of clusters of production replicas on one thread, with virtual time and faulty
 //! disks and networks, all from one seed.
 //!
-//! `world` runs the simulation and `faults` injects faults. `checks`, `membership`, `ttl`, `watchers` and
-//! `raft_store::check` are the checkers. `chaos` and `scenarios` are the tests, and `planted` tests the
+//! `world` runs the simulation and `faults` injects faults. `checks`, `membership`, `ttl`, `volatile`, `watchers`
+//! and `raft_store::check` are the checkers. `chaos` and `scenarios` are the tests, and `planted` tests the
 //! simulator itself. `make sim SEEDS=…` runs more seeds.
 //!
 //! It is not in `testbed`, so that it builds with this crate alone. A run injects random faults, heals a
@@ -46,6 +46,7 @@ mod speed;
 mod streams;
 mod ttl;
 mod upgrades;
+mod volatile;
 mod voters;
 mod watchers;
 mod world;

@@ -11,7 +11,7 @@ use raft_store::planted::{Bug, plant};
 
 use crate::chaos::run;
 use crate::world::World;
-use crate::{diverged, power, quorum, scenarios, ttl, voters};
+use crate::{diverged, power, quorum, scenarios, ttl, volatile, voters};
 
 /// Seeds tried before a bug counts as not found, and the length of each run.
 const SEEDS: u64 = 100;
@@ -22,7 +22,7 @@ const CONTROL_SEEDS: u64 = 30;
 
 /// Scenarios for bugs that need a long chain of coincidences, or a fault that no replica has to survive. They
 /// are tried first, because random seeds could search for a minute without success.
-const SCENARIOS: [(&str, fn()); 11] = [
+const SCENARIOS: [(&str, fn()); 13] = [
     ("rolled back", scenarios::rolled_back_disk_stops_its_replica),
     ("rotten bit", scenarios::flipped_bit_is_not_treated_as_a_torn_write),
     ("members and a power cut", power::applied_membership_survives_a_power_cut),
@@ -33,6 +33,8 @@ const SCENARIOS: [(&str, fn()); 11] = [
     ("written again", ttl::rewrite_wins_over_a_concurrent_expiry),
     ("two changes at once", voters::concurrent_membership_change_is_rejected),
     ("a return", scenarios::returning_node_does_not_depose_the_leader),
+    ("a blocked disk", volatile::blocked_replica_serves_readers_but_confirms_nothing_durable),
+    ("a replaced voter", volatile::replaced_voter_follows_the_next_leader_but_keeps_its_stored_membership),
     ("a diverged observer", || drop(diverged::with_detected_divergence())),
 ];
 

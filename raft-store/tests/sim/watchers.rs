@@ -32,7 +32,7 @@ pub fn step(world: &mut World) {
     }
 
     let node = ids[world.rng.random_range(0..ids.len())];
-    let view = world.view(node);
+    let view = world.newest_view(node);
     let index = world.rng.random_range(0..WATCHERS);
     world.watchers.all.resize_with(WATCHERS, Watcher::default);
 

@@ -23,6 +23,7 @@ use rand::{Rng, SeedableRng};
 use crate::checks::Checks;
 use crate::clients::Clients;
 use crate::ttl::TtlChecker;
+use crate::volatile::VolatileChecker;
 use crate::watchers::Watchers;
 use clock::Clock;
 use disk_jobs::Job;
@@ -159,6 +160,7 @@ pub struct World {
     pub clients: Clients,
     pub watchers: Watchers,
     pub ttls: TtlChecker,
+    pub volatile: VolatileChecker,
     pub trace: u64,
     pub outcomes: Vec<(u64, ProposalId, Outcome)>,
     pub reads: Vec<(u64, ReadId, Result<Revision, ReadFailure>)>,
@@ -204,6 +206,7 @@ impl World {
             clients: Clients::default(),
             watchers: Watchers::default(),
             ttls: TtlChecker::default(),
+            volatile: VolatileChecker::default(),
             trace: 0,
             outcomes: Vec::new(),
             reads: Vec::new(),
@@ -410,7 +413,7 @@ impl World {
         self.wake(id);
     }
 
-    fn wake(&mut self, id: u64) {
+    pub fn wake(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).unwrap();
         if !node.advance_due {
             node.advance_due = true;
@@ -425,6 +428,10 @@ impl World {
 
     pub fn view(&self, id: u64) -> View {
         self.nodes[&id].replica.as_ref().unwrap().view()
+    }
+
+    pub fn newest_view(&self, id: u64) -> View {
+        self.nodes[&id].replica.as_ref().unwrap().newest_view()
     }
 
     /// The established leader of the newest term.

@@ -122,7 +122,7 @@ impl World {
     }
 
     /// Resumes a process. Its queued input is handled before any new input.
-    pub(super) fn resume(&mut self, id: u64) {
+    pub fn resume(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).unwrap();
         if !node.has_backlog() {
             return;

@@ -48,6 +48,7 @@ impl World {
 
     /// Kills the process. Its writes stay readable, even if they are not durable.
     pub fn kill(&mut self, id: u64) {
+        crate::volatile::forget_process(self, id);
         self.nodes.get_mut(&id).unwrap().replica = None;
         self.nodes.get_mut(&id).unwrap().job = None;
         self.drop_queued(id);

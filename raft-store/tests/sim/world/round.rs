@@ -129,6 +129,7 @@ impl World {
             self.perform(id, effect);
         }
 
+        crate::volatile::check_newest_view(self, id);
         self.schedule_next_round(id, self.clock(id));
     }
 
@@ -168,12 +169,13 @@ impl World {
                 self.outcomes.push((id, proposal, outcome));
             }
             Effect::ReadReady { id: read, revision } => {
-                let view = self.nodes[&id].replica.as_ref().unwrap().view();
-                assert!(view.revision() >= revision);
+                let view = crate::volatile::finish_read(self, id, read, true);
+                assert!(view.revision() >= revision, "A1: a read at {revision} is served from {view:?}");
                 self.clients.read(read, Some(&view), self.now);
                 self.reads.push((id, read, Ok(revision)));
             }
             Effect::ReadFailed { id: read, reason } => {
+                crate::volatile::finish_read(self, id, read, false);
                 self.clients.read(read, None, self.now);
                 self.reads.push((id, read, Err(reason)));
             }

@@ -7,6 +7,7 @@ mod deadline;
 mod decode;
 mod disk_thread;
 mod driver_backlog;
+mod durable_marker;
 mod forward;
 pub mod full_disks;
 pub mod object_cache;
@@ -25,6 +26,7 @@ mod update;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use agent_cores::timing;
@@ -41,6 +43,7 @@ pub use decode::{
     decode_object, get, get_json, get_shared, list, list_shared, read_json, read_object, read_unversioned,
     shared_object,
 };
+pub use durable_marker::DurableMarker;
 use forward::Forwarder;
 use full_disks::FullDisks;
 pub use prefix_changes::PrefixChanges;
@@ -62,11 +65,20 @@ pub enum ReplicaRequest {
     /// Answered with the outcome, or dropped after the deadline (in milliseconds of the clock).
     Propose(Command, u64, oneshot::Sender<Outcome>),
     ChangeMembers(Vec<MemberChange>, oneshot::Sender<Outcome>),
-    ReadIndex(oneshot::Sender<Result<(), String>>),
+    ReadIndex(ReadSource, oneshot::Sender<Result<(), String>>),
     Status(oneshot::Sender<Status>),
     IsLoadingSnapshot(oneshot::Sender<bool>),
     JobFinished(FinishedJob<FileDisk>),
     Stop,
+}
+
+/// How far a linearizable read must have got on this node.
+#[derive(Debug, Clone, Copy)]
+pub enum ReadSource {
+    /// Into its memory, which follows the cluster even if its disk is full or hangs.
+    Memory,
+    /// Onto its disk.
+    Disk,
 }
 
 /// Why a transaction was not applied, or is not known to have been.
@@ -111,6 +123,7 @@ struct Inner {
     objects: watch::Receiver<View>,
     subscriptions: Subscriptions,
     serving: watch::Receiver<Serving>,
+    durable_index: Arc<AtomicU64>,
     /// When the store was opened, in milliseconds of the clock.
     opened_at: u64,
     leadership: watch::Receiver<Leadership>,
@@ -120,7 +133,8 @@ struct Inner {
     full_disks: FullDisks,
     session_pool: SessionPool,
     forwarder: Forwarder,
-    read_batches: Arc<ReadBatches>,
+    memory_reads: Arc<ReadBatches>,
+    disk_reads: Arc<ReadBatches>,
     mesh: Mesh,
 }
 
@@ -136,6 +150,7 @@ impl Store {
             objects: running.objects,
             subscriptions: running.subscriptions,
             serving: running.serving,
+            durable_index: running.durable_index,
             opened_at: clock::millis(),
             leadership: running.leadership,
             disk_full: running.disk_full,
@@ -143,14 +158,20 @@ impl Store {
             full_disks: FullDisks::default(),
             forwarder: Forwarder::new(mesh.clone()),
             session_pool: SessionPool::new(me),
-            read_batches: ReadBatches::new(),
+            memory_reads: ReadBatches::new(),
+            disk_reads: ReadBatches::new(),
             mesh,
         }))
     }
 
-    /// The newest local state.
+    /// The newest local state. While the disk is full or hangs, it is ahead of [`Store::durable_index`].
     pub fn view(&self) -> View {
         self.0.views.borrow().clone()
+    }
+
+    /// The last applied entry that is on this node's disk.
+    pub fn durable_index(&self) -> u64 {
+        self.0.durable_index.load(Ordering::Relaxed)
     }
 
     /// The newest local state, once it is as new as what this node served before it last stopped, or no
@@ -260,10 +281,25 @@ impl Store {
 
     /// A state that includes every write acknowledged before this call. `None` if no leader confirmed it in time.
     pub async fn linearizable_view(&self) -> Option<View> {
+        self.read(ReadSource::Memory).await
+    }
+
+    /// Like [`Store::linearizable_view`], but also fails if this node cannot store those writes. For what only a
+    /// fit node may do, such as renewing a lease.
+    pub async fn durable_view(&self) -> Option<View> {
+        self.read(ReadSource::Disk).await
+    }
+
+    async fn read(&self, source: ReadSource) -> Option<View> {
+        let batches = match source {
+            ReadSource::Memory => &self.0.memory_reads,
+            ReadSource::Disk => &self.0.disk_reads,
+        };
+
         let store = self.clone();
-        let answer = self.0.read_batches.join(move || {
+        let answer = batches.join(move || {
             let store = store.clone();
-            async move { store.read_index().await }
+            async move { store.read_index(source).await }
         });
         self.with_deadline(Deadline::from_now(), answer).await?.ok()
     }
@@ -279,9 +315,9 @@ impl Store {
     }
 
     /// Requests a read index, retrying until it gets one.
-    async fn read_index(&self) -> Option<View> {
+    async fn read_index(&self, source: ReadSource) -> Option<View> {
         loop {
-            match self.request_read_index().await {
+            match self.request_read_index(source).await {
                 Some(Ok(())) => return Some(self.view()),
                 Some(Err(_)) => tokio::time::sleep(timing::RETRY_PAUSE).await,
                 None => return None,
@@ -290,9 +326,9 @@ impl Store {
     }
 
     /// Requests a read index once. `None` if the replica has stopped.
-    async fn request_read_index(&self) -> Option<Result<(), String>> {
+    async fn request_read_index(&self, source: ReadSource) -> Option<Result<(), String>> {
         let (reply, answer) = oneshot::channel();
-        self.0.requests.send(ReplicaRequest::ReadIndex(reply)).ok()?;
+        self.0.requests.send(ReplicaRequest::ReadIndex(source, reply)).ok()?;
         answer.await.ok()
     }
 
@@ -621,7 +657,8 @@ pub mod testing {
         let send_raft = Box::new(drop);
         let on_untrusted = Box::new(|_: &str| ());
         let log = directory.join("log");
-        let running = start(&log, config, open_mode, send_raft, on_untrusted, &mesh).unwrap();
+        let marker = DurableMarker::open(&directory);
+        let running = start(&log, config, open_mode, marker, send_raft, on_untrusted, &mesh).unwrap();
         let store = Store::new(me, running, mesh.clone());
 
         SingleNodeStore { store, mesh, directory }

@@ -4,7 +4,7 @@ pub mod verdict;
 
 use bincode::{Decode, Encode};
 
-/// How much of the log a node has applied. The mesh sends it, so its fields must not change.
+/// How much of the log a node has stored and applied. The mesh sends it, so its fields must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Progress {
     pub applied: u64,

@@ -176,6 +176,10 @@ pub async fn check_node(
         Some(_) => Vec::new(),
     };
 
+    if let Some(fault) = cluster.store.own_disk_fault() {
+        findings.push(Finding::of("store", Err(fault.to_string())));
+    }
+
     // With a wrong address, the checks of the paths would blame ports that are open.
     if let Some(fault) = check_address(cluster).await {
         findings.push(fault);

@@ -295,7 +295,8 @@ async fn dispatch(
         return http::refuse(request, ApiError::Unavailable(removal::ADVICE.into())).await;
     }
 
-    // A node that cannot store changes may have missed the revocation of the caller's access.
+    // A node that cannot store changes follows in memory, which takes seconds to start. It may have missed the
+    // revocation of the caller's access.
     if server.cluster.store.own_disk_fault().is_some()
         && needs_current_access(&caller.user, request.method(), &target)
         && let Err(error) = objects.view(Freshness::Linearizable).await

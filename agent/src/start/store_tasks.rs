@@ -8,6 +8,7 @@ use agent_cluster::mesh::{Class, Mesh};
 use agent_cluster::store::{self, Store};
 use agent_cores::timing;
 use control::features;
+use tokio::sync::watch;
 use tracing::error;
 
 const TRIM_INTERVAL: std::time::Duration = std::time::Duration::from_secs(30);
@@ -94,9 +95,21 @@ pub(super) fn raft_sender(mesh: Mesh) -> store::RaftSender {
     Box::new(move |message| mesh.send_raft(message.to, message.bytes, message.bulk))
 }
 
+/// Saves each new member list. A disk that hangs must not keep a removed node in the roster.
+async fn save_members(mut members: watch::Receiver<Vec<Member>>, data: std::path::PathBuf) {
+    while members.changed().await.is_ok() {
+        let members = members.borrow_and_update().clone();
+        let data = data.clone();
+        let _ = blocking(move || identity::save_members(&data, &members)).await;
+    }
+}
+
 /// Keeps the roster up to date, and disconnects nodes that were removed.
 pub(super) fn follow_members(store: Store, roster: Roster, mesh: Mesh, data: std::path::PathBuf) {
     let mut changes = store.subscribe().prefix(roster::MEMBER_PREFIX);
+    let (members_to_save, unsaved_members) = watch::channel(Vec::new());
+    spawn(save_members(unsaved_members, data));
+
     spawn(async move {
         // Until the log on disk has been applied, the saved member list is newer.
         let _ = store.startup_view().await;
@@ -114,7 +127,7 @@ pub(super) fn follow_members(store: Store, roster: Roster, mesh: Mesh, data: std
 
                 roster.replace(members.clone());
                 mesh.disconnect_non_members();
-                identity::save_members(&data, &members);
+                members_to_save.send_replace(members.clone());
                 previous_members = members;
             }
 

@@ -360,8 +360,9 @@ fn open_store(
 
     let log = stores.log_dir();
     let on_untrusted = Box::new(move |why: &str| rebuild::mark_untrusted(&stores, why));
+    let marker = store::DurableMarker::open(&config.run);
     let running_replica =
-        store::start(&log, replica, open_mode, raft_sender(mesh.clone()), on_untrusted, mesh)?;
+        store::start(&log, replica, open_mode, marker, raft_sender(mesh.clone()), on_untrusted, mesh)?;
 
     // Recorded with the identity, because a member that has lost its store must not vote under its old ID.
     identity::record_store_opened(&config.data, boot, me)?;

@@ -31,7 +31,7 @@ pub const UNREACHABLE_PEERS: &str = "skein.dev/unreachable-nodes";
 pub enum Health {
     /// The agent follows the cluster state and manages its pods. The node's network may still be unfit.
     Healthy,
-    /// The agent responds, but no longer follows the cluster state. Containers and networking keep running, unmanaged.
+    /// The agent responds, but no longer stores the cluster state. It may follow in memory, which nothing relies on.
     Stale,
     /// The kernel responds but the agent does not. Containers and networking keep running, unmanaged.
     AgentDown,

@@ -199,7 +199,7 @@ pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<
         return evictions.into_iter().chain(clearing_steps).collect();
     }
 
-    // A stale node's pods are as unmanaged as those of a node without an agent.
+    // A stale node's pods may be as unmanaged as those of a node without an agent.
     let unmanaged_node = node.filter(|_| matches!(health, Health::AgentDown | Health::Stale));
     let is_paused = unmanaged_node.is_some() && (cx.eviction_paused || too_many_agents_down(cx.cache));
     let steps = cx.cache.pods_on(name).filter_map(|pod_ref @ (key, cached, pod)| {

@@ -2,6 +2,7 @@
 
 pub mod disk;
 pub mod failing_disk;
+pub mod full_node;
 pub mod observers;
 pub mod rebuild;
 pub mod recovery;

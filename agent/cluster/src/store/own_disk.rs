@@ -1,18 +1,18 @@
-//! Recognizes that this node's own disk hangs. The leader's verdict cannot tell it: the node cannot store that.
+//! Recognizes that this node's own disk hangs or is full, also if it cannot receive the leader's verdict.
 
 use super::Store;
 
 /// A disk job that takes this long hangs. Starting a log segment takes five syncs.
 const HANG_THRESHOLD_MS: u64 = 15_000;
 
-/// Why this node does not follow the cluster state.
+/// Why this node does not store the cluster state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum OwnDiskFault {
     #[error(
-        "this node's disk hangs, so its state is outdated: check the disk and 'dmesg', and use another node"
+        "this node's disk hangs, so it stores no changes: check the disk and 'dmesg', or use another node"
     )]
     Hangs,
-    #[error("this node's disk is full, so its state is outdated: free some space, or use another node")]
+    #[error("this node's disk is full, so it stores no changes: free some space, or use another node")]
     Full,
 }
 

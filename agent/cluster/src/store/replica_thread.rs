@@ -5,6 +5,8 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
@@ -18,15 +20,17 @@ use tracing::{error, info, warn};
 
 use super::driver_backlog::DriverBacklog;
 use super::own_disk::{JobTimer, OwnDiskFault};
-use super::serving::{self, Progress, Serving};
+use super::serving::{self, History, Progress, Serving};
 use super::subscriptions::{Dispatcher, Subscriptions};
 use super::ticks::Ticks;
-use super::{OnUntrusted, RaftSender, ReplicaRequest, STREAM_KEYS, disk_thread};
+use super::{DurableMarker, OnUntrusted, RaftSender, ReadSource, ReplicaRequest, STREAM_KEYS, disk_thread};
 use crate::clock;
 use crate::mesh::{Mesh, Timers};
 
 /// The most requests in one round, so that a flood of them cannot delay heartbeats.
 const MAX_REQUESTS_PER_ROUND: usize = 2_048;
+/// The read that confirms the state after a start. The IDs of requests begin at 1.
+const CONFIRMING_READ: ReadId = ReadId(0);
 
 /// The leader, as far as this node knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -91,6 +95,8 @@ pub struct Running {
     pub subscriptions: Subscriptions,
     /// Whether local reads are served.
     pub serving: watch::Receiver<Serving>,
+    /// The last applied entry that is on disk.
+    pub durable_index: Arc<AtomicU64>,
     pub leadership: watch::Receiver<Leadership>,
     /// Whether the disk has no space for new entries.
     pub disk_full: watch::Receiver<bool>,
@@ -102,6 +108,7 @@ pub fn start(
     directory: &Path,
     config: Config,
     open_mode: OpenMode,
+    marker: DurableMarker,
     send_raft: RaftSender,
     on_untrusted: OnUntrusted,
     mesh: &Mesh,
@@ -119,6 +126,11 @@ pub fn start(
     let (full_sender, disk_full) = watch::channel(false);
     let (hang_sender, disk_hangs) = watch::channel(false);
 
+    let durable_index = Arc::new(AtomicU64::new(replica.view().applied().0));
+    // A new store has served nothing.
+    let is_all_in_log = open_mode != OpenMode::Existing || marker.is_set();
+    let history = if is_all_in_log { History::InLog } else { History::Unknown };
+
     let dispatcher = Dispatcher::new(&replica.view());
     let subscriptions = dispatcher.subscriptions(views.clone());
 
@@ -129,6 +141,10 @@ pub fn start(
         objects: object_sender,
         dispatcher,
         serving: serving_sender,
+        durable_index: durable_index.clone(),
+        marker,
+        history,
+        was_ahead_of_disk: false,
         started_at: clock::millis(),
         leadership: leader_sender,
         disk_full: full_sender,
@@ -147,7 +163,17 @@ pub fn start(
     };
 
     mesh.spawn_replica(|timers| driver.run(receiver, timers));
-    Ok(Running { requests, views, objects, subscriptions, serving, leadership, disk_full, disk_hangs })
+    Ok(Running {
+        requests,
+        views,
+        objects,
+        subscriptions,
+        serving,
+        durable_index,
+        leadership,
+        disk_full,
+        disk_hangs,
+    })
 }
 
 fn open_replica(
@@ -188,6 +214,10 @@ struct ReplicaDriver {
     objects: watch::Sender<View>,
     dispatcher: Dispatcher,
     serving: watch::Sender<Serving>,
+    durable_index: Arc<AtomicU64>,
+    marker: DurableMarker,
+    history: History,
+    was_ahead_of_disk: bool,
     /// When the replica started, in milliseconds of the clock.
     started_at: u64,
     leadership: watch::Sender<Leadership>,
@@ -220,6 +250,10 @@ async fn yield_twice() {
 impl ReplicaDriver {
     async fn run(mut self, mut requests: UnboundedReceiver<ReplicaRequest>, timers: Timers) {
         let mut alarm = timers.after(Duration::ZERO);
+        if self.history == History::Unknown {
+            self.replica.read_newest(Millis(clock::millis()), CONFIRMING_READ);
+        }
+
         // A sole voter elects itself in its first round.
         self.run_round().await;
 
@@ -325,12 +359,30 @@ impl ReplicaDriver {
             self.perform(effect);
         }
 
+        self.follow_volatile_state();
+
         let now = clock::millis();
         let is_full = self.replica.is_disk_full();
         self.disk_full.send_if_modified(|current| std::mem::replace(current, is_full) != is_full);
         self.report_hanging_disk(now);
         self.update_serving(now);
         self.notify_overdue_drivers(now);
+    }
+
+    /// Publishes the entries that are only in memory, for which the replica returns no effect.
+    fn follow_volatile_state(&mut self) {
+        let is_ahead = self.replica.is_ahead_of_disk();
+        if is_ahead {
+            self.publish_if_newer();
+        } else if self.history != History::Unknown {
+            self.marker.set();
+        }
+
+        match (std::mem::replace(&mut self.was_ahead_of_disk, is_ahead), is_ahead) {
+            (false, true) => warn!("the store's disk is full or hangs: following the cluster in memory"),
+            (true, false) => info!("the store's disk has caught up"),
+            _ => {}
+        }
     }
 
     fn start_disk_job(&mut self) {
@@ -365,8 +417,13 @@ impl ReplicaDriver {
         let status = self.replica.status();
         let applied = status.applied;
         let commit = status.commit;
-        let progress =
-            Progress { caught_up: status.caught_up, applied, commit, has_leader: status.leader.is_some() };
+        let progress = Progress {
+            caught_up: status.caught_up,
+            history: self.history,
+            applied,
+            commit,
+            has_leader: status.leader.is_some(),
+        };
         let next = serving::next_level(current, now.saturating_sub(self.started_at), progress);
         self.serving.send_if_modified(|serving| std::mem::replace(serving, next) != next);
     }
@@ -398,9 +455,12 @@ impl ReplicaDriver {
                 self.proposals.insert(id, (u64::MAX, reply));
                 self.replica.handle(now, Input::ChangeMembers { id: ProposalId(id), changes });
             }
-            ReplicaRequest::ReadIndex(reply) => {
+            ReplicaRequest::ReadIndex(source, reply) => {
                 self.reads.insert(id, reply);
-                self.replica.handle(now, Input::Read { id: ReadId(id) });
+                match source {
+                    ReadSource::Memory => self.replica.read_newest(now, ReadId(id)),
+                    ReadSource::Disk => self.replica.handle(now, Input::Read { id: ReadId(id) }),
+                }
             }
             ReplicaRequest::Status(reply) => {
                 let _ = reply.send(self.replica.status());
@@ -430,9 +490,15 @@ impl ReplicaDriver {
                     let _ = reply.send(outcome);
                 }
             }
+            Effect::ReadFailed { id: CONFIRMING_READ, .. } if self.history == History::Unknown => {
+                self.replica.read_newest(Millis(clock::millis()), CONFIRMING_READ);
+            }
             Effect::ReadReady { id, .. } => {
+                // Any read was started by this process, and so includes all that was committed before.
+                self.history = History::Read;
+                self.publish_if_newer();
+
                 if let Some(reply) = self.reads.remove(&id.0) {
-                    self.publish_if_newer();
                     let _ = reply.send(Ok(()));
                 }
             }
@@ -455,7 +521,10 @@ impl ReplicaDriver {
                 info!(epoch = epoch.0, "became the leader");
                 self.leadership.send_modify(|current| current.epoch = Some(epoch));
             }
-            Effect::Applied { view } => self.publish_view(view),
+            Effect::Applied { view } => {
+                self.durable_index.store(view.applied().0, Ordering::Relaxed);
+                self.publish_view(self.replica.newest_view());
+            }
         }
     }
 
@@ -491,12 +560,12 @@ impl ReplicaDriver {
         if self.driver_backlog.is_overdue(now) {
             self.publish_if_newer();
             self.driver_backlog = DriverBacklog::default();
-            self.objects.send_replace(self.replica.view());
+            self.objects.send_replace(self.replica.newest_view());
         }
     }
 
     fn publish_if_newer(&mut self) {
-        let view = self.replica.view();
+        let view = self.replica.newest_view();
         if view.applied() > self.views.borrow().applied() {
             self.publish_view(view);
         }
@@ -504,6 +573,10 @@ impl ReplicaDriver {
 
     /// Publishes the view before waking the drivers, so that each sees at least the state that woke it.
     fn publish_view(&mut self, view: View) {
+        if self.replica.is_ahead_of_disk() {
+            self.marker.clear();
+        }
+
         self.views.send_replace(view.clone());
         self.dispatcher.dispatch(&view, clock::millis());
         self.notify_drivers(&view);

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use agent_cluster::clock::blocking;
 use agent_cluster::identity::{self, roster};
 use agent_cluster::store::Store;
 use agent_cores::timing::{self, MAX_FACTOR};
@@ -72,7 +73,10 @@ pub async fn follow(store: Store, data: PathBuf) {
         let view = changes.view();
         // The store of a node that is joining is empty.
         if view.prefix(roster::MEMBER_PREFIX.as_bytes(), None).next().is_some() {
-            apply(&data, read_factor(&view));
+            let factor = read_factor(&view);
+            let data = data.clone();
+            // The disk may hang.
+            let _ = blocking(move || apply(&data, factor)).await;
         }
 
         drop(view);

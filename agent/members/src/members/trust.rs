@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use agent_cluster::clock::blocking;
 use agent_cluster::cluster::Cluster;
 use agent_cluster::identity::credential::Credential;
 use agent_cluster::identity::pki::PkiError;
@@ -24,6 +25,8 @@ enum FollowError {
     Save(#[from] IdentityError),
     #[error(transparent)]
     Confirm(#[from] TransactError),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
 }
 
 /// Runs until the store stops.
@@ -67,7 +70,9 @@ async fn follow(
     // The listeners come first, so that a full disk cannot keep a dropped CA in use.
     credential.set_roots(&roots)?;
     if *saved_roots != roots {
-        identity::write_durably(&cluster.config.data.join("member").join("ca.crt"), roots.as_bytes())?;
+        let path = cluster.config.data.join("member").join("ca.crt");
+        let text = roots.clone();
+        blocking(move || identity::write_durably(&path, text.as_bytes())).await??;
         *saved_roots = roots;
     }
 

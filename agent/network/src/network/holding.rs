@@ -221,7 +221,7 @@ impl ArpResponder {
 
 async fn probe(store: &Store, assigned: &Addresses, routed_pools: &RoutedPools) -> RoundResult {
     if assigned.is_empty()
-        || matches!(tokio::time::timeout(HOLDER_CHECK.get(), store.linearizable_view()).await, Ok(Some(_)))
+        || matches!(tokio::time::timeout(HOLDER_CHECK.get(), store.durable_view()).await, Ok(Some(_)))
     {
         return RoundResult::Confirmed;
     }

@@ -118,7 +118,7 @@ impl Driver {
     async fn renew(&mut self, can_guard: bool) {
         let started_ms = clock::millis();
         let store = self.cluster.store.clone();
-        let mut own_read = pin!(timeout(timing::LEASE_OWN_READ, store.linearizable_view()));
+        let mut own_read = pin!(timeout(timing::LEASE_OWN_READ, store.durable_view()));
         let mut relay_due_ms = started_ms + timing::LEASE_RELAY_DELAY.as_millis() as u64;
 
         let view = loop {

@@ -48,9 +48,10 @@ async fn readiness_problem(cluster: &Cluster, lifecycle: &Lifecycle, checks_cloc
     }
 
     let quorum_read =
-        tokio::time::timeout(timing::READINESS_TIMEOUT.get(), cluster.store.linearizable_view()).await;
+        tokio::time::timeout(timing::READINESS_TIMEOUT.get(), cluster.store.durable_view()).await;
     match quorum_read {
         Ok(Some(_)) => None,
+        _ if let Some(fault) = cluster.store.own_disk_fault() => Some(fault.to_string()),
         _ => Some("this node cannot reach a quorum".into()),
     }
 }

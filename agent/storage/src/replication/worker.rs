@@ -117,8 +117,9 @@ impl Worker<'_> {
         let mut retries = Retries::default();
 
         loop {
-            // Without a quorum nothing can be decided. A connected device works meanwhile, and any other waits.
-            let Some(view) = store.linearizable_view().await else {
+            // Without a quorum nothing can be decided, and a node whose store is full or hangs changes no role.
+            // A connected device works meanwhile, and any other waits.
+            let Some(view) = store.durable_view().await else {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             };

@@ -18,7 +18,7 @@ pub fn explain(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, decision: Decis
         Decision::Wait(_, Reason::Lease) => {
             "The pod must run at most once, so it is replaced after its lease has expired"
         }
-        _ if pod.deleting => "The pod remains until the node has recovered and confirms that it has stopped",
+        _ if pod.deleting => "The pod remains until the node confirms that it has stopped",
         Decision::Stay(Reason::NotFenced) => {
             "The pod must run at most once and the node has no lease for it, so it waits for the node to recover"
         }

@@ -31,7 +31,7 @@ fn responds(world: &World) -> bool {
     (0..10).all(|_| world.http(&format!("{BALANCER_IP}:80")).is_some_and(|text| text.contains("hello")))
 }
 
-/// The response to an administrator's request. kubectl would retry a refusal until it times out.
+/// The response to an administrator's request to a node's API port.
 fn write_over_the_network(world: &World, index: usize) -> String {
     let url = format!("https://{}:6443/api/v1/namespaces/default/configmaps", world.host(index).address());
     let body = json!({"metadata": {"name": "remote"}});
@@ -49,7 +49,7 @@ fn full_store_makes_a_node_unfit_until_freed() {
     world.load_image(0);
     world.run(0, &["skein", "address-pool", "add", BALANCER_IP]);
 
-    // Without a grace period, a deleted pod does not wait for its node.
+    // Without a grace period, a deleted pod does not wait for its node to stop it.
     let mut web = web_deployment("web", 3);
     web["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(1);
     world.apply(0, &web);
@@ -81,28 +81,24 @@ fn full_store_makes_a_node_unfit_until_freed() {
     assert!(prints(&["skein", "cluster", "status"], &format!("{name} is unfit: its store's disk is full")));
     world.until("an event names the cause", || prints(&["skein", "events"], "is unfit (StoreFull)"));
 
-    let outdated_read = |plural: &str| world.api(victim).get(&format!("/api/v1/{plural}?resourceVersion=0"));
-    assert!(outdated_read("services").is_ok());
-    assert!(outdated_read("secrets").unwrap_err().to_string().contains("disk is full"));
-
-    let refusal = write_over_the_network(world, victim);
-    assert!(refusal.contains("disk is full"), "{refusal}");
+    // It still confirms a caller's access, and forwards writes.
+    assert!(world.api(victim).get("/api/v1/secrets?resourceVersion=0").is_ok());
+    let response = write_over_the_network(world, victim);
+    assert!(response.contains("resourceVersion"), "{response}");
+    assert!(prints(&["skein", "get", "configmaps"], "remote"));
 
     world.until("the node has no endpoints and no address", || {
         let serves = |service| serving_nodes(world, observer, service).contains(&json!(name));
         !serves("web") && !serves("kubernetes") && address_holder(world, observer) != Some(victim)
     });
 
-    // The node never learns that it has lost the address, or that the pods in its rules are gone.
     world.run(observer, &["skein", "rollout", "restart", "deployment/web"]);
     world.run(observer, &["skein", "rollout", "status", "deployment/web"]);
     world.until("the address leads to the new pods", || responds(world));
     world.until("the node has released the address", || {
         !world.run(victim, &["ip", "address"]).contains(BALANCER_IP)
     });
-    world.until("the old pod says what it waits for", || {
-        prints(&["skein", "events"], "confirms that it has stopped")
-    });
+    world.until("the node has stopped the old pod", || world.pod_names(observer, "web").len() == 3);
 
     let other_node = world.host((victim + 2) % 3).name();
     let check = world
@@ -113,8 +109,7 @@ fn full_store_makes_a_node_unfit_until_freed() {
     assert!(world.fails(observer, &["skein", "node", "rm", name]).contains("--force"));
 
     free_store_disk(world, victim);
-    world.until("the node is ready, and has stopped the old pod", || {
+    world.until("the node is ready", || {
         condition(&world.get(observer, "node", name), "Ready")["status"] == "True"
-            && world.pod_names(observer, "web").len() == 3
     });
 }

@@ -86,7 +86,12 @@ fn leader_with_a_stalled_disk_yields() {
     world.until("its status names the cause", || {
         world.status(old_leader).is_some_and(|status| status["advice"].to_string().contains(cause))
     });
-    let error = world.fails(old_leader, &["skein", "get", "nodes"]);
-    assert!(error.contains(cause), "{error}");
     assert!(world.agent_log(old_leader).contains(cause));
+
+    // It serves and forwards from memory, but that does not pass for progress of its disk.
+    world.run(old_leader, &["skein", "create", "configmap", "forwarded"]);
+    assert!(world.run(old_leader, &["skein", "get", "configmaps"]).contains("written"));
+    world.until("it is unfit", || world.run(old_leader, &["skein", "get", "nodes"]).contains("StoreStalled"));
+
+    assert!(world.host(old_leader).run(["skein", "doctor"]).unwrap().stdout.contains(cause));
 }

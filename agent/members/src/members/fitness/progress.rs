@@ -81,7 +81,8 @@ async fn local_progress(store: &Store) -> Progress {
     let limit = timing::PROGRESS_REQUEST_TIMEOUT.get() / 4;
     let is_loading_snapshot = timeout(limit, store.is_loading_snapshot()).await.unwrap_or(false);
     let is_starting = store.staleness_warning().is_some();
-    let (applied, _) = store.view().applied();
+    // Entries that are only in memory say nothing about the disk.
+    let applied = store.durable_index();
 
     Progress { applied, is_loading: is_loading_snapshot || is_starting }
 }

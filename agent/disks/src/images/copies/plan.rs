@@ -175,7 +175,7 @@ impl Inventory {
 /// What is to be recorded and copied for one image.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// The true list of holders. A member that did not answer stays on it.
+    /// The true list of holders, without those that are not needed. A member that did not answer stays on it.
     pub holders: Vec<String>,
     /// The holders that answered.
     pub confirmed: Vec<String>,
@@ -193,6 +193,12 @@ pub fn plan(nodes: &Nodes, inventory: &Inventory, record: &Record) -> Plan {
             nodes.0.keys().filter(|name| !holders.contains(name)).cloned().collect();
         holders.extend(inventory.confirmed_holders(&unlisted_nodes, blobs));
     }
+
+    // The copies that were listed last stood in during an outage. Unlisted, they are dropped under disk pressure.
+    let mut safe_holders = inventory.confirmed_holders(&holders, blobs);
+    safe_holders.retain(|name| nodes.accepts_copies(name));
+    let extra_holders = safe_holders.get(TARGET_COPIES..).unwrap_or_default();
+    holders.retain(|name| !extra_holders.contains(name));
 
     let confirmed = inventory.confirmed_holders(&holders, blobs);
     let has_sources = blobs.iter().all(|(digest, _)| inventory.sources(digest).next().is_some());

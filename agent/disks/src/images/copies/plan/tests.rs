@@ -75,6 +75,17 @@ fn unlisted_copy_is_listed_when_needed() {
 }
 
 #[test]
+fn holders_shrink_to_two_once_those_are_confirmed_and_stay() {
+    assert_eq!(planned("A B C", "BCA", "ABC").0, "BC");
+    assert_eq!(planned("A B C D", "AX", "ABCD").0, "AB");
+    assert_eq!(planned("A B C", "ABC", "AC").0, "AC");
+
+    for cluster in ["A Bd C", "A Bc C"] {
+        assert_eq!(planned(cluster, "ABC", "ABC").0, "ABC", "{cluster}");
+    }
+}
+
+#[test]
 fn image_is_assembled_from_several_nodes() {
     let nodes = nodes("A B");
     let record = record("AB");

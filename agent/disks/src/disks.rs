@@ -78,6 +78,7 @@ pub fn watch(images: Arc<Images>, runtime: Arc<Runtime>) -> watch::Receiver<Opti
                 None => {
                     checks_by_waiting_pod.clear();
                     checks_under_pressure = 0;
+                    images.collection_health.lock().pressure_ended();
                 }
                 Some(reason) => {
                     deleted_logs::erase_all(&runtime).await;

@@ -5,6 +5,7 @@
 
 pub mod build_cache;
 pub(crate) mod catalog;
+pub mod collection_health;
 pub mod copies;
 mod incoming;
 pub mod manifests;
@@ -221,6 +222,7 @@ pub struct Images {
     pub build_lock: tokio::sync::RwLock<()>,
     /// One garbage collection at a time.
     pub(crate) collection_lock: tokio::sync::Mutex<()>,
+    pub collection_health: parking_lot::Mutex<collection_health::CollectionHealth>,
 }
 
 impl Images {
@@ -237,6 +239,7 @@ impl Images {
             incoming: Default::default(),
             build_lock: Default::default(),
             collection_lock: Default::default(),
+            collection_health: Default::default(),
         }
     }
 }

@@ -24,6 +24,7 @@ use agent_cluster::clock::blocking;
 use agent_cluster::cluster::Cluster;
 use agent_cluster::identity::roster::Member;
 use agent_cluster::mesh::wire::{Request, Response};
+use agent_disks::images::Images;
 use agent_disks::images::copies::report;
 use agent_members::members::lifecycle::Lifecycle;
 use agent_members::members::{address, advertised, removal, timeout_factor};
@@ -58,6 +59,7 @@ pub async fn check_unjoined(
 /// The findings of every member. If this node has just joined, only the paths to and from it are checked.
 pub async fn check_cluster(
     cluster: &Cluster,
+    images: &Images,
     fabric: &FabricHandle,
     lifecycle: &Lifecycle,
     has_joined: bool,
@@ -74,7 +76,7 @@ pub async fn check_cluster(
     let newcomer = has_joined.then_some(cluster.me().0);
     let requests = members(cluster, has_joined).map(async |member| {
         if member.node_id() == cluster.me() {
-            return (member.name, check_node(cluster, fabric, revision, newcomer).await);
+            return (member.name, check_node(cluster, images, fabric, revision, newcomer).await);
         }
 
         let findings = match cluster.mesh
@@ -148,6 +150,7 @@ async fn wait_for_overlay(cluster: &Cluster, fabric: &FabricHandle) {
 /// This member's findings, once its network has caught up with `revision`.
 pub async fn check_node(
     cluster: &Cluster,
+    images: &Images,
     fabric: &FabricHandle,
     revision: u64,
     newcomer: Option<u64>,
@@ -204,6 +207,7 @@ pub async fn check_node(
     findings.extend(path_findings.into_iter().flatten());
     findings.extend(encryption::examine(cluster));
     findings.extend(network_faults(fabric));
+    findings.extend(images.collection_health.lock().problem().map(|text| Finding::of("images", Err(text))));
     findings.extend(blocking(apparmor::examine).await.unwrap_or_default());
     findings.extend(machine::nfs_client(&cluster.store.view()).await);
     findings.extend(privacy::examine(cluster).await);

@@ -28,6 +28,6 @@ pub use layer::extract::{Confinement, extract};
 pub use layer::fill::fill_volume;
 pub use manifest::{Manifest, ManifestError};
 pub use store::{
-    ArchiveError, Collected, ImageStore, ImageToSave, Ingest, Layer, Loaded, PlannedArchive, PutError,
-    StoreError, UnpackError, Upload,
+    ArchiveError, CollectError, Collected, ImageStore, ImageToSave, Ingest, Layer, Loaded, PlannedArchive,
+    PutError, StoreError, UnpackError, Upload,
 };

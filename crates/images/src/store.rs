@@ -25,7 +25,7 @@ use crate::{Digest, ImageConfig, Manifest, files, manifest};
 pub use archive::{ArchiveError, Loaded};
 pub use blob::{Ingest, PutError};
 pub use create::Layer;
-pub use garbage::Collected;
+pub use garbage::{CollectError, Collected};
 pub use save::{ImageToSave, PlannedArchive};
 pub(crate) use unpack::StagedTree;
 pub use unpack::UnpackError;
@@ -52,6 +52,7 @@ pub struct ImageStore {
     layer_access: RwLock<()>,
     /// Shared while a blob is renewed, and exclusive from checking a blob's age until it is moved away.
     blob_access: RwLock<()>,
+    retired_layers: Mutex<Vec<garbage::RetiredLayer>>,
 }
 
 impl ImageStore {
@@ -66,6 +67,7 @@ impl ImageStore {
             unpacking: Mutex::default(),
             layer_access: RwLock::default(),
             blob_access: RwLock::default(),
+            retired_layers: Mutex::default(),
         };
 
         files::remove_tree(&store.staging).map_err(store_error("clear", &store.staging))?;

@@ -202,7 +202,14 @@ async fn handle(
         Request::Commit(bytes) => commit::commit(&peers.runtime, &peers.images, &bytes).await,
         Request::Examine { revision, newcomer } => Response::Findings(
             serde_json::to_vec(
-                &agent_operations::doctor::check_node(cluster, &peers.fabric, revision, newcomer).await,
+                &agent_operations::doctor::check_node(
+                    cluster,
+                    &peers.images,
+                    &peers.fabric,
+                    revision,
+                    newcomer,
+                )
+                .await,
             )
             .unwrap_or_default(),
         ),

@@ -135,7 +135,8 @@ async fn dispatch(
         Endpoint::Doctor => {
             let has_joined = query.is_true("joined");
             let findings =
-                doctor::check_cluster(cluster, &server.fabric, &server.lifecycle, has_joined).await;
+                doctor::check_cluster(cluster, &server.images, &server.fabric, &server.lifecycle, has_joined)
+                    .await;
             http::reply(200, &findings)
         }
         Endpoint::CheckNetwork => network::check(cluster, &server.fabric).await,

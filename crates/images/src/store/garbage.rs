@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::{ImageStore, StoreError, blob, store_error, unpack};
@@ -28,6 +28,19 @@ pub struct Collected {
     pub bytes: u64,
 }
 
+/// Why a collection left garbage behind. It has still removed what it could.
+#[derive(Debug, thiserror::Error)]
+pub enum CollectError {
+    #[error("layers are being unpacked")]
+    Unpacking,
+    #[error(
+        "all unpacked layers are kept, because the image {manifest} of a container is unreadable: {source}"
+    )]
+    UnreadableImage { manifest: Digest, source: ManifestError },
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
 impl ImageStore {
     /// Removes the blobs and layers that are neither `live`, nor needed by a manifest that is live or `in_use`. Anything
     /// younger than `min_age` is kept, because it may belong to a load or pull in progress. `now` is Unix time in seconds.
@@ -37,7 +50,7 @@ impl ImageStore {
         in_use: impl Fn() -> BTreeSet<Digest>,
         min_age: Duration,
         now: i64,
-    ) -> Result<Collected, StoreError> {
+    ) -> Result<Collected, CollectError> {
         let roots = live | &in_use();
         let mut live_blobs = roots.clone();
         let mut live_layers = BTreeSet::new();
@@ -51,16 +64,24 @@ impl ImageStore {
         let is_old = |path: &Path| is_older(path, min_age, now);
         let mut collected = Collected::default();
 
-        for (digest, size) in self.list()? {
-            if !live_blobs.contains(&digest) && self.remove_blob_if(&digest, is_old)? {
-                collected.blobs.push(digest);
-                collected.bytes += size;
+        let mut result = self.remove_quarantined_except(&live_blobs);
+
+        for (digest, size) in self.list()?.into_iter().filter(|(digest, _)| !live_blobs.contains(digest)) {
+            match self.remove_blob_if(&digest, is_old) {
+                Ok(true) => {
+                    collected.blobs.push(digest);
+                    collected.bytes += size;
+                }
+                Ok(false) => {}
+                Err(error) => result = Err(error),
             }
         }
-        self.remove_quarantined_except(&live_blobs)?;
 
         let is_garbage = |name: &String| !live_layers.contains(name) && is_old(&self.layers.join(name));
-        collected.layers = self.remove_layers(is_garbage, in_use)?;
+        let removed_layers = self.remove_layers(is_garbage, in_use);
+
+        result?;
+        collected.layers = removed_layers?;
 
         Ok(collected)
     }
@@ -69,7 +90,7 @@ impl ImageStore {
     pub fn remove_unused_layers(
         &self,
         in_use: impl Fn() -> BTreeSet<Digest>,
-    ) -> Result<Vec<String>, StoreError> {
+    ) -> Result<Vec<String>, CollectError> {
         self.remove_layers(|_| true, in_use)
     }
 
@@ -117,41 +138,73 @@ impl ImageStore {
         &self,
         is_garbage: impl Fn(&String) -> bool,
         in_use: impl Fn() -> BTreeSet<Digest>,
-    ) -> Result<Vec<String>, StoreError> {
+    ) -> Result<Vec<String>, CollectError> {
         let mut names = files::names(&self.layers).map_err(store_error("list", &self.layers))?;
         names.retain(is_garbage);
-        if names.is_empty() {
-            return Ok(names);
-        }
 
-        let Some(exclusive) = self.layer_access.try_write_for(UNPACK_TIMEOUT) else { return Ok(Vec::new()) };
+        let retirement = if names.is_empty() { Ok(()) } else { self.retire_layers(&mut names, in_use) };
+        self.delete_retired_layers()?;
+
+        retirement.map(|()| names)
+    }
+
+    /// Renames the layers that are not in use, so that a crash cannot leave a partial layer under its name.
+    fn retire_layers(
+        &self,
+        names: &mut Vec<String>,
+        in_use: impl Fn() -> BTreeSet<Digest>,
+    ) -> Result<(), CollectError> {
+        let _exclusive = self.layer_access.try_write_for(UNPACK_TIMEOUT).ok_or(CollectError::Unpacking)?;
 
         for manifest in in_use() {
             // Any layer may belong to a container whose image has become unreadable.
-            let Ok(used_names) = self.layer_names(&manifest) else { return Ok(Vec::new()) };
+            let used_names = self
+                .layer_names(&manifest)
+                .map_err(|source| CollectError::UnreadableImage { manifest, source })?;
             names.retain(|name| !used_names.contains(name));
         }
 
-        // They are renamed first, so that a crash cannot leave a partial layer under its name.
-        let mut staged_paths = Vec::new();
         let mut result = Ok(());
-        for name in &names {
+        for name in names.iter() {
             let layer = self.layers.join(name);
             let staged = self.staging_path();
 
             match fs::rename(&layer, &staged) {
-                Ok(()) => staged_paths.push((layer, staged)),
-                Err(error) => result = Err(store_error("remove layer", &layer)(error)),
+                Ok(()) => self.retired_layers.lock().push(RetiredLayer { layer, staged }),
+                Err(error) => result = Err(store_error("remove layer", &layer)(error).into()),
             }
         }
-        drop(exclusive);
 
-        for (layer, staged) in staged_paths {
-            durable::sync_parent(&layer).map_err(store_error("remove layer", &layer))?;
-            files::remove_tree(&staged).map_err(store_error("remove", &staged))?;
+        result
+    }
+
+    /// One that cannot be deleted is tried again by the next collection.
+    fn delete_retired_layers(&self) -> Result<(), StoreError> {
+        let retired_layers = std::mem::take(&mut *self.retired_layers.lock());
+
+        let mut result = Ok(());
+        for retired in retired_layers {
+            if let Err(error) = retired.delete() {
+                self.retired_layers.lock().push(retired);
+                result = Err(error);
+            }
         }
 
-        result.map(|()| names)
+        result
+    }
+}
+
+/// A layer that was moved to the staging directory.
+#[derive(Debug)]
+pub(super) struct RetiredLayer {
+    layer: PathBuf,
+    staged: PathBuf,
+}
+
+impl RetiredLayer {
+    fn delete(&self) -> Result<(), StoreError> {
+        durable::sync_parent(&self.layer).map_err(store_error("remove layer", &self.layer))?;
+        files::remove_tree(&self.staged).map_err(store_error("remove", &self.staged))
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use images::{Collected, Digest, StoreError, files};
+use images::{CollectError, Collected, Digest, files};
 
 use super::prepare::AttemptRecord;
 use super::{Inner, Runtime, blocking};
@@ -17,14 +17,14 @@ impl Runtime {
         &self,
         live: BTreeSet<Digest>,
         min_age: Duration,
-    ) -> Result<Collected, StoreError> {
+    ) -> Result<Collected, CollectError> {
         let inner = Arc::clone(&self.inner);
         let now = clock::wall().seconds();
         blocking(move || inner.images.collect_garbage(&live, || images_in_use(&inner), min_age, now)).await
     }
 
     /// Removes the unpacked layers that are not in use, and returns their names.
-    pub async fn remove_unused_layers(&self) -> Result<Vec<String>, StoreError> {
+    pub async fn remove_unused_layers(&self) -> Result<Vec<String>, CollectError> {
         let inner = Arc::clone(&self.inner);
         blocking(move || inner.images.remove_unused_layers(|| images_in_use(&inner))).await
     }

@@ -235,10 +235,12 @@ fn unused_layers_are_removed_and_unpacked_again() {
     store.load_archive(archive.tar().as_slice(), None).unwrap();
     store.unpacked(&archive.manifest).unwrap();
 
-    for in_use in [archive.manifest, Digest::of(b"an unreadable manifest")] {
-        store.remove_unused_layers(|| BTreeSet::from([in_use])).unwrap();
-        assert_eq!(dir.entry_count("layers"), 1);
-    }
+    store.remove_unused_layers(|| BTreeSet::from([archive.manifest])).unwrap();
+    assert_eq!(dir.entry_count("layers"), 1);
+
+    let error = store.remove_unused_layers(|| BTreeSet::from([Digest::of(b"no manifest")])).unwrap_err();
+    assert!(matches!(error, ::images::CollectError::UnreadableImage { .. }), "{error}");
+    assert_eq!(dir.entry_count("layers"), 1);
 
     store.remove_unused_layers(BTreeSet::new).unwrap();
     assert_eq!((dir.entry_count("layers"), dir.entry_count("staging")), (0, 0));

@@ -13,6 +13,7 @@ directory=/srv/$name
 pod='terminationGracePeriodSeconds: 0'
 container='name: c, image: "small:1"'
 server="$container, command: [httpd, -f, -p, '8080', -h, /www]"
+registry_user=node-${address//./-}
 
 apply() { skein apply -f -; }
 api() { curl --silent --show-error --unix-socket /run/skein/agent.sock "http://skein$1" "${@:2}"; }
@@ -48,6 +49,12 @@ abandon() {
 # A pod that is never replaced, so that what its probes and execs leave behind stays.
 prepare() {
     skein image load /srv/small.tar
+
+    # Under this name, the built-in registry is pulled from like any other.
+    skein user add "$registry_user" --password-stdin <<<soak-password
+    mkdir -p /etc/skein/certs.d/localhost:5000
+    printf 'server = "https://%s:5000"\nskip_verify = true\n' "$address" >/etc/skein/certs.d/localhost:5000/hosts.toml
+
     apply <<YAML
 {apiVersion: v1, kind: Pod, metadata: {name: steady, labels: {app: steady}}, spec: {containers: [
   {$container, command: [sh, -c, "echo started; httpd -f -p 8080 -h /www"],
@@ -137,6 +144,19 @@ repeat_load() {
 
     truncate --size 100000 "$directory/image.tar"
     prints error skein image load "$directory/image.tar"
+}
+
+repeat_push_and_pull() {
+    local image=$registry_user/app:$name
+    export DOCKER_CONFIG=$directory
+
+    skopeo --insecure-policy copy --quiet --preserve-digests --dest-tls-verify=false --dest-creds "$registry_user:soak-password" \
+        oci-archive:/srv/small.tar "docker://$address:5000/$image"
+    skein login localhost:5000 --username "$registry_user" --password-stdin <<<soak-password
+    skein pull "localhost:5000/$image"
+
+    prints "localhost:5000/$image" skein image ls
+    skein rmi "localhost:5000/$image" "registry.skein:5000/$image"
 }
 
 repeat_exec() {

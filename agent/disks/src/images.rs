@@ -1,7 +1,7 @@
 //! The cluster's images: this node's image store, and the resolution of an image name to its record and blobs.
 //!
 //! [`copies`] replicates blobs between nodes, and has the leader repair missing copies. [`pulls`] and `push` talk to
-//! other registries; [`catalog`] and [`manifests`] back the cluster's own.
+//! other registries; [`catalog`] and [`manifests`] back the cluster's own. [`retention`] removes unused images.
 
 pub mod build_cache;
 pub(crate) mod catalog;
@@ -9,11 +9,13 @@ pub mod collection_health;
 pub mod copies;
 mod incoming;
 pub mod manifests;
+pub(crate) mod origin;
 pub mod platforms;
 pub mod private;
 pub mod progress;
 pub mod pulls;
 mod push;
+pub mod retention;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -40,6 +40,7 @@ pub async fn run(
                 () = announcement::announce(cluster) => {}
                 () = images::copies::repair::run_on_leader(&images) => {}
                 () = images::build_cache::expire(&cluster.store) => {}
+                () = images::retention::lead(&images, epoch) => {}
                 () = finished_pods::lead(cluster, &images.objects) => {}
                 () = history::run(cluster, epoch) => {}
                 () = autoscaler::run(&monitor, &images.objects) => {}

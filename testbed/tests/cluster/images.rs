@@ -9,3 +9,4 @@ pub mod pulls;
 pub mod pushes;
 pub mod registry;
 pub mod replication;
+pub mod retention;

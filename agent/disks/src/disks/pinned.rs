@@ -19,6 +19,7 @@ use raft_store::{Transaction, View};
 use serde_json::json;
 use tracing::warn;
 
+use crate::images::origin::PULLED;
 use crate::images::{Images, copies, image_kind, object_names};
 
 /// Interval between two passes while no image changes.
@@ -139,7 +140,9 @@ pub fn untagged_record(image: &Object, uid: &str) -> (String, Object) {
     let mut record = image.clone();
     let created_at = image.meta().creation_timestamp().as_str();
     record.edit_meta().set_json(json!({"name": name, "uid": uid, "creationTimestamp": created_at}));
-    record.edit_meta().annotations().key(PULLED_BY).set_if_present(image.annotation(PULLED_BY));
+    for name in [PULLED, PULLED_BY] {
+        record.edit_meta().annotations().key(name).set_if_present(image.annotation(name));
+    }
     Image::edit(&mut record).spec().reference().set(&reference);
 
     (keys::object(image_kind(), "", &name), record)

@@ -18,7 +18,6 @@ use agent_cluster::cluster::Cluster;
 use agent_cluster::mesh::wire::{self, Request, Response};
 use agent_cluster::mesh::{Class, MeshError};
 use agent_cluster::store::{Store, TransactionBuilder};
-use agent_objects::objects::image_records::PULLED_BY;
 use api::typed::{Image, ImageBlob, ImageSpec};
 use api::{Object, duration, keys};
 use bytes::Bytes;
@@ -355,17 +354,17 @@ pub async fn replicate_and_record(
     image: &Loaded,
     is_built: bool,
 ) -> Result<Object, ImageError> {
-    replicate_and_record_with(images, reference, image, is_built, &[], None).await
+    replicate_and_record_with(images, reference, image, is_built, &[], &[]).await
 }
 
-/// The same for an image whose index was searched for these architectures, perhaps with a namespace's credentials.
+/// The same for an image whose index was searched for these architectures. The `annotations` describe its pull.
 pub(super) async fn replicate_and_record_with(
     images: &Images,
     reference: &str,
     image: &Loaded,
     is_built: bool,
     searched_architectures: &[String],
-    pulled_by: Option<&str>,
+    annotations: &[(&str, &str)],
 ) -> Result<Object, ImageError> {
     let (mut spec, blobs) = spec_of(reference, image, is_built);
     let mut entries = Vec::new();
@@ -393,7 +392,7 @@ pub(super) async fn replicate_and_record_with(
         holders = placement.map_err(|why| ImageError::TooFewCopies { reference: reference.into(), why })?;
 
         let (object, revision) =
-            write_image_record(&images.cluster.store, reference, &spec, &holders, pulled_by).await?;
+            write_image_record(&images.cluster.store, reference, &spec, &holders, annotations).await?;
         if are_holders_sufficient(&images.cluster, &holders, revision).await {
             return Ok(object);
         }
@@ -447,7 +446,7 @@ async fn write_image_record(
     reference: &str,
     spec: &Value,
     holders: &[String],
-    pulled_by: Option<&str>,
+    annotations: &[(&str, &str)],
 ) -> Result<(Object, Revision), ImageError> {
     let [name, _] = object_names(reference);
     let key = keys::object(image_kind(), "", &name);
@@ -457,7 +456,9 @@ async fn write_image_record(
         "spec": spec, "status": {"holders": holders},
     }));
 
-    object.edit_meta().annotations().key(PULLED_BY).set_if_present(pulled_by);
+    for (name, value) in annotations {
+        object.set_annotation(name, value);
+    }
 
     // The last load of a name wins, as with a tag.
     let revision = store.transact(TransactionBuilder::new().put(&key, object.to_vec()).build(), None).await?;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use agent_cluster::clock;
 use agent_cluster::cluster::Cluster;
 use agent_cluster::mesh::wire::{Request, Response};
+use agent_objects::objects::image_records::PULLED_BY;
 use api::Object;
 use api::reference::OWN_REGISTRY;
 use api::typed::Image;
@@ -28,6 +29,7 @@ use tracing::{debug, info};
 
 use super::copies::survey::current_nodes;
 use super::copies::{CONCURRENT_BLOBS, finish_write, has_reachable_holder, replicate_and_record_with};
+use super::origin::{self, PULLED, Pulled};
 use super::progress::{Progress, Stage};
 use super::{ImageError, Images, find, has_digest, parse_name, platforms, podman_name_hint};
 
@@ -268,6 +270,7 @@ impl Images {
             return Err(PullFailure { message: why.clone(), is_permanent: true });
         }
 
+        let pulled = self.origin_after(pull_request, existing.as_ref());
         let download = async {
             let registry = Registry::new(&source, Path::new(CONFIG_DIRECTORY), &pull_request.keys)?;
             // An image without a reachable copy is downloaded again, even if its tag has not moved.
@@ -275,6 +278,9 @@ impl Images {
                 existing.filter(|existing| is_complete && has_reachable_holder(cluster, existing))
                 && has_digest(&existing, &registry.digest().await?.to_string())
             {
+                if pull_request.typed {
+                    origin::renew(&cluster.store, &existing).await;
+                }
                 return Ok(existing);
             }
 
@@ -299,13 +305,16 @@ impl Images {
             let primary_image = loaded_images.remove(0);
             let loaded = Loaded { others: loaded_images, ..primary_image };
             let pulled_by = pull_request.namespace.as_deref().filter(|_| registry.has_credentials());
+            let mut annotations = Vec::from_iter(pulled_by.map(|namespace| (PULLED_BY, namespace)));
+            annotations.extend(pulled.map(|pulled| (PULLED, pulled.as_str())));
+
             let image = replicate_and_record_with(
                 self,
                 &reference.to_string(),
                 &loaded,
                 false,
                 &architectures,
-                pulled_by,
+                &annotations,
             )
             .await?;
             info!(image = %reference, took_ms = clock::millis() - started_ms, "pulled");
@@ -329,6 +338,20 @@ impl Images {
 
             PullFailure { message: error.to_string(), is_permanent }
         })
+    }
+
+    /// What the new record says about the image's origin.
+    fn origin_after(&self, pull_request: &PullRequest, existing: Option<&Object>) -> Option<Pulled> {
+        if self.cluster.store.view().version() < features::RELEASE_0_4 {
+            return None;
+        }
+
+        match existing {
+            // A loaded image that merely gains an architecture remains a loaded one.
+            Some(existing) if !pull_request.refresh => Pulled::of(existing),
+            _ if pull_request.typed => Some(Pulled::Requested),
+            _ => Some(Pulled::Used),
+        }
     }
 
     /// Downloads the blobs that this node lacks. The manifest comes last, so that it never references a missing blob.

@@ -98,7 +98,8 @@ pub fn to_claim(claim: &Object) -> Vec<Reference> {
 pub fn to_image(record: &Object) -> Vec<Reference> {
     let spec = Image::of(record).spec();
     let names = [spec.reference(), spec.digest(), spec.index()];
-    names.into_iter().filter(|name| !name.is_empty()).map(|name| Reference::Image(name.into())).collect()
+    let names = names.into_iter().chain(spec.platforms().map(|platform| platform.digest()));
+    names.filter(|name| !name.is_empty()).map(|name| Reference::Image(name.into())).collect()
 }
 
 /// The networks that a pod, workload or namespace names, except the default one, which cannot be deleted.

@@ -223,6 +223,8 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         Endpoint::SetApiAddress => skein("update", "cluster/apiaddress"),
         Endpoint::GetEncryption => skein("get", "cluster/encryption"),
         Endpoint::SetEncryption => skein("update", "cluster/encryption"),
+        Endpoint::GetImageRetention => skein("get", "cluster/image-retention"),
+        Endpoint::SetImageRetention => skein("update", "cluster/image-retention"),
         Endpoint::GetRebalancing | Endpoint::PreviewRebalance => skein("get", "cluster/rebalancing"),
         Endpoint::SetRebalancing => skein("update", "cluster/rebalancing"),
         Endpoint::Rebalance => skein("create", "cluster/rebalancing"),

@@ -11,6 +11,7 @@ pub(crate) mod diagnosis;
 mod docker;
 mod drills;
 mod encryption;
+mod image_retention;
 pub(crate) mod images;
 mod join_tokens;
 pub(crate) mod machine_usage;
@@ -149,6 +150,8 @@ async fn dispatch(
         Endpoint::SetApiAddress => api_address::change(cluster, request).await,
         Endpoint::GetEncryption => encryption::status(cluster).await,
         Endpoint::SetEncryption => encryption::change(cluster, request).await,
+        Endpoint::GetImageRetention => image_retention::show(cluster).await,
+        Endpoint::SetImageRetention => image_retention::configure(cluster, request).await,
         Endpoint::GetRebalancing => rebalancing::status(cluster).await,
         Endpoint::SetRebalancing => rebalancing::configure(cluster, request).await,
         Endpoint::PreviewRebalance => rebalancing::preview(cluster).await,

@@ -86,6 +86,8 @@ endpoints! {
     SetApiAddress = PUT ["api-address"];
     GetEncryption = GET ["encryption"];
     SetEncryption = PUT ["encryption"];
+    GetImageRetention = GET ["image-retention"];
+    SetImageRetention = PUT ["image-retention"];
     GetRebalancing = GET ["rebalancing"];
     SetRebalancing = PUT ["rebalancing"];
     PreviewRebalance = GET ["rebalance"];

@@ -11,6 +11,7 @@ pub(crate) mod doctor;
 mod drain;
 mod encryption;
 mod failover;
+mod image_retention;
 pub(crate) mod kubeconfig;
 mod node;
 pub(crate) mod notifications;
@@ -318,6 +319,9 @@ pub enum Cluster {
     Encryption(encryption::Encryption),
     /// Show or change whether pods move to returned and new nodes automatically.
     Rebalancing(rebalance::Rebalancing),
+    /// Show or change which unused images are removed automatically. An image must exceed both --keep (0 unless set)
+    /// and --unused-for (1h unless set).
+    ImageRetention(image_retention::ImageRetention),
 }
 
 impl Cluster {
@@ -351,6 +355,7 @@ impl Cluster {
             Cluster::Authentication(authentication) => authentication.run(client).await,
             Cluster::Encryption(encryption) => encryption.run(client).await,
             Cluster::Rebalancing(rebalancing) => rebalancing.run(client).await,
+            Cluster::ImageRetention(retention) => retention.run(client).await,
             Cluster::Recover { lost, yes } => recovery::recover(client, lost, yes).await,
             Cluster::Backup(save) => save.run(client).await,
             Cluster::Backups(schedule) => schedule.run(client).await,

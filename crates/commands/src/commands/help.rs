@@ -71,6 +71,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("cluster api-address", &["192.0.2.100", "off"]),
     ("cluster tls-san add", &["api.example.com 203.0.113.7"]),
     ("cluster rebalancing", &["on --after 10m", "off"]),
+    ("cluster image-retention", &["--keep 5 --unused-for 30d", "--keep-pulled forever", "off"]),
     ("diff", &["-f web.yaml", "web"]),
     ("top", &["nodes", "pods -A --sort-by=memory"]),
     ("explain", &["deployment.spec.strategy"]),

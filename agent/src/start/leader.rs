@@ -14,6 +14,7 @@ use agent_members::recovery::{announcement, consistency};
 use agent_operations::controllers::finished_pods;
 use agent_operations::monitor::{Monitor, autoscaler, history};
 use agent_storage::backups::{self, Backups};
+use tokio::sync::watch;
 
 /// Runs until the process ends.
 pub async fn run(
@@ -29,11 +30,13 @@ pub async fn run(
     loop {
         let epoch = leadership.borrow_and_update().epoch;
         if let Some(epoch) = epoch {
+            let unreachable = watch::Sender::default();
+
             tokio::select! {
-                () = lead(cluster, &pings, epoch) => {}
+                () = lead(cluster, &pings, epoch, &unreachable) => {}
                 () = fitness::lead(cluster, epoch) => {}
                 () = voters::run(&keyring, epoch) => {}
-                () = agent_objects::access::rotation::lead(&keyring, epoch) => {}
+                () = agent_objects::access::rotation::lead(&keyring, epoch, unreachable.subscribe()) => {}
                 () = agent_cluster::keyring::rotation::replace_exposed_data_keys(&keyring, epoch) => {}
                 () = reach::run(cluster, &pings) => {}
                 () = clock_check::lead(cluster) => {}

@@ -3,6 +3,7 @@
 //!
 //! Decisions are written with the leader's epoch, so those of a deposed leader are rejected.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use api::{Object, keys};
 use control::features;
 use jiff::Timestamp;
 use raft_store::{Entry, Epoch, NodeId};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tracing::{info, warn};
 
@@ -29,8 +30,14 @@ use crate::members::eviction_pause;
 use crate::members::probe::Pings;
 use control::health::{self, Health};
 
-/// Runs while this node is the leader.
-pub async fn lead(cluster: &Arc<Cluster>, pings: &Arc<Pings>, epoch: Epoch) {
+/// Runs while this node is the leader. Publishes in `unreachable` the members whose agents the voters' probes have not reached,
+/// which the store cannot tell about a member without a Node object.
+pub async fn lead(
+    cluster: &Arc<Cluster>,
+    pings: &Arc<Pings>,
+    epoch: Epoch,
+    unreachable: &watch::Sender<BTreeSet<NodeId>>,
+) {
     let mut core = Detector::default();
     let (reports, mut report_receiver) = mpsc::unbounded_channel();
     let mut suspects = cluster.suspects.clone();
@@ -56,7 +63,9 @@ pub async fn lead(cluster: &Arc<Cluster>, pings: &Arc<Pings>, epoch: Epoch) {
                 None => return,
             },
             _ = suspects.changed() => {
-                Input::Liveness(liveness::Input::Suspects(suspects.borrow_and_update().clone()))
+                let current = suspects.borrow_and_update().clone();
+                unreachable.send_modify(|nodes| nodes.retain(|node| current.contains(node)));
+                Input::Liveness(liveness::Input::Suspects(current))
             }
             Ok(()) = changes.changed() => {
                 voters = changes.view().members().voters.clone();
@@ -84,6 +93,12 @@ pub async fn lead(cluster: &Arc<Cluster>, pings: &Arc<Pings>, epoch: Epoch) {
                         info!(%node, timeout = ?upgrading::DEATH_SILENCE, "unreachable during its upgrade: not declared dead yet");
                     }
                     Effect::Store(write) => {
+                        if let Write::Dead(node) | Write::Away(node) = write
+                            && cluster.suspects().contains(&node)
+                        {
+                            unreachable.send_if_modified(|nodes| nodes.insert(node));
+                        }
+
                         next_input =
                             Some(Input::Stored { succeeded: perform_write(cluster, epoch, write).await })
                     }

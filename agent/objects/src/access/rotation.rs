@@ -1,5 +1,7 @@
 //! On the leader: advances a key rotation (`agent_cluster::keyring::rotation`), and revokes what the old keys have signed.
 
+use std::collections::BTreeSet;
+
 use agent_cluster::identity::roster::{JOIN_TOKEN_PREFIX, MEMBER_PREFIX, read_members};
 use agent_cluster::keyring::data_keys::KeyAccess;
 use agent_cluster::keyring::rotation::phases::{Progress, Task};
@@ -12,7 +14,8 @@ use api::service_accounts::ROOT_CA;
 use api::skein_v1::LEGACY_CREDENTIALS;
 use api::typed::{ConfigMap, Namespace, Node};
 use control::health::Health;
-use raft_store::{Epoch, View};
+use raft_store::{Epoch, NodeId, View};
+use tokio::sync::watch;
 use tracing::warn;
 
 use super::credentials;
@@ -30,7 +33,8 @@ pub struct Unconfirmed {
 }
 
 impl Unconfirmed {
-    pub fn of(view: &View, trust: &Trust) -> Unconfirmed {
+    /// `unreachable` decides only about the members that have no Node object.
+    pub fn of(view: &View, trust: &Trust, unreachable: &BTreeSet<NodeId>) -> Unconfirmed {
         let mut unconfirmed = Unconfirmed::default();
 
         for member in read_members(view) {
@@ -39,8 +43,12 @@ impl Unconfirmed {
             }
 
             // Deleting a Node object does not hide a live node, which creates it again.
-            let node = store::get(view, Node::KIND, "", &member.name);
-            if node.is_none_or(|node| Health::of(&node) == Health::Healthy) {
+            let is_live = match store::get(view, Node::KIND, "", &member.name) {
+                Some(node) => Health::of(&node) == Health::Healthy,
+                None => !unreachable.contains(&member.node_id()),
+            };
+
+            if is_live {
                 unconfirmed.live.push(member.name);
             } else {
                 unconfirmed.absent.push(member.name);
@@ -65,8 +73,8 @@ pub fn unpublished_namespaces(view: &View, trust: &Trust) -> Vec<String> {
     outdated.map(|namespace| namespace.name().into()).collect()
 }
 
-/// Runs while this node is the leader.
-pub async fn lead(keyring: &KeyAccess, epoch: Epoch) {
+/// Runs while this node is the leader. `unreachable` has the members that the voters' probes do not reach.
+pub async fn lead(keyring: &KeyAccess, epoch: Epoch, mut unreachable: watch::Receiver<BTreeSet<NodeId>>) {
     let store = &keyring.cluster.store;
     let is_advancing = |view: &View| rotation::read(view).is_some_and(|(current, _)| current.is_advancing());
     let mut requests = store.subscribe().key(ROTATION_KEY);
@@ -76,14 +84,16 @@ pub async fn lead(keyring: &KeyAccess, epoch: Epoch) {
         let mut changes = subscription.key(ROTATION_KEY).prefix(REPORT_PREFIX).prefix(MEMBER_PREFIX);
 
         while is_advancing(&store.view()) {
-            if let Err(error) = advance(keyring, epoch, changes.view()).await {
+            let unreachable_nodes = unreachable.borrow_and_update().clone();
+            if let Err(error) = advance(keyring, epoch, changes.view(), &unreachable_nodes).await {
                 warn!(%error, "cannot advance the key rotation; will retry");
                 tokio::time::sleep(timing::REQUEST_DEADLINE.get()).await;
                 continue;
             }
 
-            if changes.changed().await.is_err() {
-                return;
+            tokio::select! {
+                changed = changes.changed() => if changed.is_err() { return },
+                Ok(()) = unreachable.changed() => {}
             }
 
             // Limits how often a constantly changing state is checked.
@@ -93,14 +103,19 @@ pub async fn lead(keyring: &KeyAccess, epoch: Epoch) {
 }
 
 /// Begins the next phase if it is due.
-async fn advance(keyring: &KeyAccess, epoch: Epoch, view: View) -> Result<(), RotationError> {
+async fn advance(
+    keyring: &KeyAccess,
+    epoch: Epoch,
+    view: View,
+    unreachable: &BTreeSet<NodeId>,
+) -> Result<(), RotationError> {
     let store = &keyring.cluster.store;
     let Some((current, began_at)) = rotation::read(&view) else { return Ok(()) };
 
     let trust = Trust::current(&keyring.cluster, &view);
     let progress = Progress {
         began_at,
-        have_nodes_confirmed: Unconfirmed::of(&view, &trust).live.is_empty(),
+        have_nodes_confirmed: Unconfirmed::of(&view, &trust, unreachable).live.is_empty(),
         are_roots_published: unpublished_namespaces(&view, &trust).is_empty(),
     };
     let Some(transition) = current.advance(progress) else { return Ok(()) };
@@ -169,13 +184,14 @@ mod tests {
         let trust = Trust { serial: 2, ..Trust::initial("ca") };
         let mut entries = Vec::new();
 
-        for (name, ready, serial) in [
-            ("confirmed", Some("True"), 2),
-            ("dead", Some("Unknown"), 1),
-            ("deleted", None, 1),
-            ("slow", Some("True"), 1),
+        for (id, name, ready, serial) in [
+            (1, "confirmed", Some("True"), 2),
+            (2, "dead", Some("Unknown"), 1),
+            (3, "deleted", None, 1),
+            (4, "deleted-and-dead", None, 1),
+            (5, "slow", Some("True"), 1),
         ] {
-            let member = json!({"name": name, "id": 1, "key": "", "address": "10.0.0.1:7443", "api_port": 1, "block": 0});
+            let member = json!({"name": name, "id": id, "key": "", "address": "10.0.0.1:7443", "api_port": 1, "block": 0});
             entries.push(entry(roster::key(name), member));
             entries.push(entry(rotation::report_key(name), json!(serial)));
 
@@ -186,9 +202,9 @@ mod tests {
             }
         }
 
-        let unconfirmed = Unconfirmed::of(&view(&entries), &trust);
+        let unconfirmed = Unconfirmed::of(&view(&entries), &trust, &[NodeId(4), NodeId(5)].into());
         assert_eq!(unconfirmed.live, ["deleted", "slow"]);
-        assert_eq!(unconfirmed.absent, ["dead"]);
+        assert_eq!(unconfirmed.absent, ["dead", "deleted-and-dead"]);
     }
 
     #[test]

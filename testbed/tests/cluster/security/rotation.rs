@@ -1,6 +1,7 @@
 //! Key rotation, and the removal of a stolen node. The scenarios with faults are in [`long`].
 
 mod long;
+mod missing_nodes;
 
 use std::collections::BTreeSet;
 

@@ -78,7 +78,8 @@ pub async fn status(cluster: &Cluster) -> Reply {
     };
 
     let trust = Trust::current(cluster, &view);
-    let Unconfirmed { live, absent } = Unconfirmed::of(&view, &trust);
+    // Only the leader has the results of the probes. Suspicions are close enough for a report.
+    let Unconfirmed { live, absent } = Unconfirmed::of(&view, &trust, &cluster.suspects());
     let mut status = RotationStatus {
         phase: Some(current.phase),
         compromised: current.is_compromised,

@@ -26,7 +26,7 @@ use phases::{KeyChange, Refusal, Rotation, Transition};
 pub const ROTATION_KEY: &str = "k/rotation";
 /// The prefix of the nodes' confirmations; the name follows. Each holds a [`Trust::serial`].
 pub const REPORT_PREFIX: &str = "c/trust/";
-/// Exists from the removal of a node without a wrap until the data key has been replaced.
+/// Exists from the removal of a node until the data key has been replaced.
 const EXPOSED_DATA_KEY: &str = "c/exposed-data-key";
 /// How many data keys stay readable even if they seem unused. Several changes can follow each other while a write is
 /// in flight.
@@ -154,7 +154,7 @@ fn add_data_key(secrets: &mut Secrets, view: &View) {
     secrets.rotate(random_key_bytes(), &retained);
 }
 
-/// Adds the write of the changed secrets. A removed voter keeps its wrap for a while, but never gets new keys.
+/// Adds the write of the changed secrets. A removed voter loses its wrap, so it never gets new keys.
 fn with_keyring(
     plan: TransactionBuilder,
     keyring: &KeyAccess,
@@ -189,19 +189,17 @@ async fn write(keyring: &KeyAccess, epoch: Epoch, plan: TransactionBuilder) -> R
     Ok(())
 }
 
-/// Adds to a member's removal what concerns the keys. An observer may have been given the data keys. For a voter, the
-/// loss of its wrap replaces the current one.
-pub fn with_removal(plan: TransactionBuilder, view: &View, name: &str, id: NodeId) -> TransactionBuilder {
+/// Adds to a member's removal what concerns the keys. Any node may have been given the data keys. The expiry of a voter's
+/// wrap is not enough to replace them, because a rotation can drop that wrap first.
+pub fn with_removal(plan: TransactionBuilder, view: &View, name: &str) -> TransactionBuilder {
     if view.version() < features::KEY_ROTATION {
         return plan;
     }
 
-    let plan = plan.delete(&report_key(name));
-    let has_wrap = Ring::from_view(view).is_some_and(|ring| ring.holders().contains_key(&id));
-    if has_wrap { plan } else { plan.put(EXPOSED_DATA_KEY, "") }
+    plan.delete(&report_key(name)).put(EXPOSED_DATA_KEY, "")
 }
 
-/// Replaces the data key after an observer's removal. Runs while this node is the leader.
+/// Replaces the data key after a node's removal. Runs while this node is the leader.
 pub async fn replace_exposed_data_keys(keyring: &KeyAccess, epoch: Epoch) {
     let mut changes = keyring.cluster.store.subscribe().key(EXPOSED_DATA_KEY);
 

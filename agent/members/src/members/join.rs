@@ -298,7 +298,7 @@ fn removal_transaction(view: &View, member: &Member, voters: &[NodeId]) -> Trans
         .chain(tokens);
 
     let plan = keys.fold(plan, |plan, key| plan.delete(&key));
-    rotation::with_removal(plan, view, &member.name, member.node_id()).build()
+    rotation::with_removal(plan, view, &member.name).build()
 }
 
 /// Whether the member is unreachable, or has never been reachable.

@@ -1,5 +1,6 @@
 //! Whether a node that is alive is fit to do its work.
 
+pub mod pod_starts;
 pub mod verdict;
 
 use bincode::{Decode, Encode};

@@ -208,6 +208,7 @@ pub async fn check_node(
     findings.extend(encryption::examine(cluster));
     findings.extend(network_faults(fabric));
     findings.extend(images.collection_health.lock().problem().map(|text| Finding::of("images", Err(text))));
+    findings.extend(start_failure(cluster));
     findings.extend(blocking(apparmor::examine).await.unwrap_or_default());
     findings.extend(machine::nfs_client(&cluster.store.view()).await);
     findings.extend(privacy::examine(cluster).await);
@@ -252,6 +253,15 @@ fn network_faults(fabric: &FabricHandle) -> Vec<Finding> {
         conditions.iter().filter(|condition| matches!(condition, Condition::NetworkUnavailable(_)));
     let fault = |text| Finding::of("network", Err(format!("the network is not fully configured: {text}")));
     failures.map(Condition::message).map(fault).collect()
+}
+
+/// A fault while this node's test pod fails.
+fn start_failure(cluster: &Cluster) -> Option<Finding> {
+    let node = agent_cluster::store::get(&cluster.store.view(), api::typed::Node::KIND, "", cluster.name())?;
+    let failure = api::fitness::start_failure(&node)?;
+    let text = format!("this node cannot start pods: {failure}. It accepts pods again once that is repaired");
+
+    Some(Finding::of("pods", Err(text)))
 }
 
 /// A fault if no interface has this node's address, or if other nodes see another than it advertises.

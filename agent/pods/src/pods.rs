@@ -24,6 +24,7 @@ mod replaced;
 mod shared;
 mod sizes;
 pub mod spec;
+mod start_check;
 pub mod status;
 mod tokens;
 mod volumes;
@@ -119,6 +120,8 @@ impl Worker {
 
         self.shared.confirm();
         let mut applied_revision = self.load_all().await;
+        // Only now, because `load_all` removes every pod that has no object.
+        spawn(start_check::run(self.host.clone(), self.shared.clone()));
         if self.cluster.config.evicts_for_storage {
             spawn(pressure::run(self.cluster.clone(), self.host.runtime.clone(), self.shared.clone()));
         }

@@ -1,4 +1,5 @@
-//! The leader's verdict on a node that is alive but cannot do its work, as it is stored in the Node's `Unfit` condition.
+//! The leader's verdict on a node that is alive but cannot do its work, as it is stored in the Node's `Unfit` condition,
+//! and a node's own report that it cannot start pods.
 
 use crate::Object;
 use crate::typed::{ConditionStatus, Node};
@@ -7,6 +8,25 @@ use crate::typed::{ConditionStatus, Node};
 pub const CONDITION: &str = "Unfit";
 /// The annotation that exempts a Node from the verdict, with the value `false`.
 pub const ANNOTATION: &str = "skein.dev/fitness-checks";
+
+/// The condition of a node whose test pod fails. The node stays ready, because its running pods still work.
+pub const CANNOT_START_PODS: &str = "CannotStartPods";
+/// The annotation in which such a node lists the UIDs of the pods whose containers have restarts but have never run,
+/// separated by commas.
+pub const UNSTARTED_PODS: &str = "skein.dev/unstarted-pods";
+
+/// Whether an operator has turned the checks off for this node.
+pub fn is_exempt(node: &Object) -> bool {
+    node.annotation(ANNOTATION) == Some("false")
+}
+
+/// Why the node cannot start pods, if it has reported that and is not exempt.
+pub fn start_failure(node: &Object) -> Option<&str> {
+    let mut conditions = Node::of(node).status().conditions();
+    let condition = conditions.find(|condition| condition.type_() == CANNOT_START_PODS)?;
+
+    (condition.status() == ConditionStatus::True && !is_exempt(node)).then(|| condition.message())
+}
 
 /// Why a node is unfit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -281,6 +281,9 @@ pub fn namespace(object: &Object, now: Timestamp) -> Vec<Value> {
 pub fn node(object: &Object, now: Timestamp) -> Vec<Value> {
     let ready = object.list("/status/conditions").iter().find(|condition| condition["type"] == "Ready");
     let mut status = match ready.and_then(|condition| condition["status"].as_str()) {
+        Some("True") if crate::fitness::start_failure(object).is_some() => {
+            format!("Ready,{}", crate::fitness::CANNOT_START_PODS)
+        }
         Some("True") => "Ready".to_string(),
         // The host still responds; only its agent is down.
         Some(_) if ready.is_some_and(|ready| ready["reason"] == "AgentAway") => {

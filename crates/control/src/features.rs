@@ -109,6 +109,8 @@ pub const NOTIFICATIONS: Version = Version(6);
 /// The version of every feature that 0.4.0 adds. Earlier versions belong to released binaries, which would not
 /// understand a new feature that is gated on them.
 pub const RELEASE_0_4: Version = Version(7);
+/// Nodes report that they cannot start pods. An older agent would never withdraw the report.
+pub const START_CHECKS: Version = RELEASE_0_4;
 
 #[cfg(test)]
 mod tests {

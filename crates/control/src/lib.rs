@@ -76,6 +76,7 @@ use raft_store::{Change, Entry, Version, View};
 
 pub use draft::{Batch, BatchResult};
 pub use job::markers as job_tracking;
+pub use nodes::has_started_container;
 pub use removal::held_health_check_port;
 pub use step::{EventRecord, Now};
 pub use volumes::class::LOCAL_PATH;

@@ -1,7 +1,7 @@
 //! The node fields that the controllers and the scheduler read most often.
 
 use api::Object;
-use api::fitness::Cause;
+use api::fitness::{self, Cause};
 use api::prefix::Ipv4Net;
 use api::quantity::Quantity;
 use api::typed::{Node, TaintEffect};
@@ -18,6 +18,7 @@ pub struct NodeSummary {
     pub pod_cidr: Option<Ipv4Net>,
     pub health: Health,
     pub unfit_cause: Option<Cause>,
+    pub cannot_start_pods: bool,
     has_taints: bool,
     pub has_no_execute_taint: bool,
     pub is_cordoned: bool,
@@ -36,6 +37,7 @@ impl NodeSummary {
             pod_cidr: spec.pod_cidr().parse().ok(),
             health: Health::of(node),
             unfit_cause: Cause::of(node),
+            cannot_start_pods: fitness::start_failure(node).is_some(),
             has_taints: !spec.taints().is_empty(),
             has_no_execute_taint: spec.taints().any(|taint| taint.effect() == TaintEffect::NoExecute),
             is_cordoned: spec.unschedulable(),
@@ -46,6 +48,6 @@ impl NodeSummary {
 
     /// Whether it accepts, without any preference, every pod that has no node selector or affinity.
     pub fn accepts_any_pod(&self) -> bool {
-        self.ready && !(self.has_taints || self.is_cordoned || self.is_deleting)
+        self.ready && !(self.has_taints || self.is_cordoned || self.is_deleting || self.cannot_start_pods)
     }
 }

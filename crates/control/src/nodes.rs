@@ -1,4 +1,5 @@
-//! Handles pods on unreachable and stale nodes. Pods on healthy nodes are subject only to taints ([`super::taints`]).
+//! Handles pods on unreachable and stale nodes. Pods on healthy nodes are subject only to taints ([`super::taints`]),
+//! and to [`unstarted`].
 //!
 //! Applies the decisions of [`failover`], and evicts pods from a node that has been unmanaged for too long.
 //! Controllers abandon and replace their own pods ([`super::replica_set`] and [`super::job`] in one
@@ -8,6 +9,7 @@ mod failover;
 mod grace;
 mod replicated;
 mod unfit;
+mod unstarted;
 
 use api::fitness::Cause;
 use api::typed::ConditionStatus::False;
@@ -32,6 +34,7 @@ use crate::volumes::anonymous;
 pub use failover::Decision;
 use failover::Reason;
 pub use replicated::{decide_idle_takeover, decide_takeover, has_standby};
+pub use unstarted::{cannot_start_pods, has_started_container};
 
 /// Seconds that a pod without a toleration stays on a node whose agent is down, as in Kubernetes.
 const DEFAULT_TOLERATION_SECONDS: i64 = 300;
@@ -76,9 +79,11 @@ pub fn is_unreachable(cache: &Cache, node: &str) -> bool {
     health(cache, node) != Health::Healthy
 }
 
-/// Whether a change to one of its pods must requeue the node: it is unreachable, or has a `NoExecute` taint.
+/// Whether a change to one of its pods must requeue the node: it is unreachable, has a `NoExecute` taint, or cannot start pods.
 pub fn needs_pod_checks(cache: &Cache, node: &str) -> bool {
-    cache.node(node).is_none_or(|node| node.health != Health::Healthy || node.has_no_execute_taint)
+    cache.node(node).is_none_or(|node| {
+        node.health != Health::Healthy || node.has_no_execute_taint || node.cannot_start_pods
+    })
 }
 
 fn health(cache: &Cache, node: &str) -> Health {
@@ -192,11 +197,7 @@ pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<
     let node = cx.cached(&key(name));
     let health = health(cx.cache, name);
     if health == Health::Healthy {
-        let evictions = node.map_or_else(Vec::new, |cached| taints::evict(cx, &key(name), cached));
-        // One pass must not write a pod twice. An evicted pod's change queues the node again.
-        let is_evicting = evictions.iter().any(|step| !step.writes.is_empty());
-        let clearing_steps = if is_evicting { Vec::new() } else { unfit::clear_pod_conditions(cx, name) };
-        return evictions.into_iter().chain(clearing_steps).collect();
+        return node.map_or_else(Vec::new, |node| reconcile_healthy(cx, node, may_evict));
     }
 
     // A stale node's pods may be as unmanaged as those of a node without an agent.
@@ -211,10 +212,7 @@ pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<
             return Some(step);
         }
 
-        let owner = pod.controller.as_ref().and_then(|uid| cx.cache.by_uid(uid));
-        let is_replaced = owner.is_some_and(|(_, owner)| {
-            matches!(owner.kind.id(), ReplicaSet::ID | ReplicationController::ID | StatefulSet::ID | Job::ID)
-        });
+        let is_replaced = has_replacing_controller(cx, pod);
         let is_rescheduled = cached.object().annotation_is_true(containers::RESCHEDULE);
         let decision = failover::decide(cx, cached, pod, pod.deleting);
 
@@ -270,6 +268,30 @@ pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<
     });
 
     steps.collect()
+}
+
+fn reconcile_healthy(cx: &Context<'_>, node: &Cached, may_evict: EvictionCheck) -> Vec<Step> {
+    // One pass must not write a pod twice. An evicted pod's change queues the node again.
+    let is_evicting = |steps: &[Step]| steps.iter().any(|step| !step.writes.is_empty());
+
+    let mut steps = taints::evict(cx, &key(node.name()), node);
+    if !is_evicting(&steps) {
+        steps.extend(unstarted::evict(cx, node, may_evict));
+    }
+    if !is_evicting(&steps) {
+        steps.extend(unfit::clear_pod_conditions(cx, node.name()));
+    }
+
+    steps
+}
+
+/// Whether the pod's controller may replace it on another node.
+fn has_replacing_controller(cx: &Context<'_>, pod: &PodInfo) -> bool {
+    let owner = pod.controller.as_ref().and_then(|uid| cx.cache.by_uid(uid));
+
+    owner.is_some_and(|(_, owner)| {
+        matches!(owner.kind.id(), ReplicaSet::ID | ReplicationController::ID | StatefulSet::ID | Job::ID)
+    })
 }
 
 /// The node rewrites the pod's status when it returns.

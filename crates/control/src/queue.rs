@@ -213,6 +213,10 @@ pub fn on_change(
             on_any_node(queue);
             queue.extend(cache.of_kind(DaemonSet::KIND).map(|(key, _)| Work::DaemonSet(key.clone())));
 
+            // Their waiting pods may now have somewhere to go.
+            let failing_nodes = cache.of_kind(Node::KIND).filter(|(_, node)| nodes::cannot_start_pods(node));
+            queue.extend(failing_nodes.map(|(_, node)| Work::Node(node.name().into())));
+
             if node_reach == Some(Reach::Pods) {
                 on_node(cache, cached.name(), queue);
             }

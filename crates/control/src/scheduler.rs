@@ -220,8 +220,13 @@ impl<'a> Group<'a> {
 
 impl<'a> Pass<'a> {
     fn new(cx: &'a Context<'a>) -> Pass<'a> {
-        let nodes: Vec<NodeInfo<'a>> =
+        let mut nodes: Vec<NodeInfo<'a>> =
             cx.cache.of_kind(Node::KIND).filter_map(NodeInfo::from_cached).collect();
+        // A simulation assumes that every scheduled pod starts.
+        if !cx.is_simulation {
+            filter::ignore_universal_start_failure(&mut nodes);
+        }
+
         let loads =
             nodes.iter().map(|node| cx.cache.loads().get(node.name).cloned().unwrap_or_default()).collect();
         let by_name = nodes.iter().enumerate().map(|(index, node)| (node.name, index)).collect();

@@ -45,5 +45,6 @@ mod taints;
 mod typed;
 mod unfit;
 mod unreachable;
+mod unstarted;
 mod volume_moves;
 mod workloads;

@@ -23,6 +23,8 @@ pub fn examine(node: &Object) -> Finding {
 
     // The other conditions of a node that is down are outdated.
     if !Health::of(node).is_down() {
+        causes.extend(start_failure(node));
+
         for (problem, remedy) in PROBLEMS {
             if let Some(entry) = condition(node, problem, True) {
                 let message = format!("Node {name} reports {problem}: {}", entry.message());
@@ -48,6 +50,20 @@ fn state(node: &Object) -> String {
     let cordon = if Node::of(node).spec().unschedulable() { ", cordoned" } else { "" };
 
     format!("{readiness}{cordon}")
+}
+
+fn start_failure(node: &Object) -> Option<Cause> {
+    let name = node.name();
+    let message = format!("Node {name} cannot start pods: {}", api::fitness::start_failure(node)?);
+    let remedy =
+        format!("Repair that on {name}: see 'journalctl -u skein' there. It then accepts pods again");
+
+    Some(Cause::failing(api::fitness::CANNOT_START_PODS, &message).remedy(&remedy))
+}
+
+/// Why a node cannot start pods, for the chain of a pod that waits on it.
+pub fn traced_start_failure(node: &Object) -> Option<Cause> {
+    Some(start_failure(node)?.via(link(Node::KIND, node, &state(node))))
 }
 
 /// Why a node is not ready.

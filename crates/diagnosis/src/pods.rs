@@ -104,7 +104,8 @@ fn causes(reader: &Reader<'_>, pod: &Object) -> Vec<Cause> {
         PodPhase::Failed => failure_causes(reader, pod),
         _ if !is_scheduled => scheduling::causes(reader, pod, claim_causes(reader, pod)),
         _ => {
-            let mut causes = containers::causes(reader, pod);
+            let mut causes = Vec::from_iter(start_failure_cause(reader, pod));
+            causes.extend(containers::causes(reader, pod));
             if causes.is_empty() && !is_ready(pod) {
                 causes.push(unreadiness_cause(reader, pod));
             }
@@ -148,6 +149,17 @@ fn node_cause(reader: &Reader<'_>, pod: &Object) -> Option<Cause> {
     // A volume keeps the pod from going elsewhere.
     let mut volume_causes = claim_causes(reader, pod).into_iter().map(|(_, cause)| cause);
     Some(volume_causes.find(|cause| cause.health() == Health::Failing).unwrap_or(cause))
+}
+
+/// The fault of a node that cannot start pods, if the pod waits for a start.
+fn start_failure_cause(reader: &Reader<'_>, pod: &Object) -> Option<Cause> {
+    let mut containers = Pod::of(pod).status().container_statuses();
+    if is_ready(pod) || containers.any(|container| container.state().running().exists()) {
+        return None;
+    }
+
+    let node = reader.get(Node::KIND, "", Pod::of(pod).spec().node_name()).ok()?;
+    nodes::traced_start_failure(&node)
 }
 
 /// The causes of the pod's claims, each with the name of its claim.

@@ -29,5 +29,5 @@ pub use layer::fill::fill_volume;
 pub use manifest::{Manifest, ManifestError};
 pub use store::{
     ArchiveError, CollectError, Collected, ImageStore, ImageToSave, Ingest, Layer, Loaded, PlannedArchive,
-    PutError, StoreError, UnpackError, Upload,
+    PutError, StoreError, TestImage, UnpackError, Upload,
 };

@@ -8,6 +8,7 @@ mod blob;
 mod create;
 mod garbage;
 mod save;
+mod test_image;
 mod unpack;
 mod upload;
 
@@ -27,6 +28,7 @@ pub use blob::{Ingest, PutError};
 pub use create::Layer;
 pub use garbage::{CollectError, Collected};
 pub use save::{ImageToSave, PlannedArchive};
+pub use test_image::TestImage;
 pub(crate) use unpack::StagedTree;
 pub use unpack::UnpackError;
 pub use upload::Upload;

@@ -11,4 +11,5 @@ pub mod partial_failures;
 pub mod partitions;
 pub mod prediction;
 pub mod restarts;
+pub mod start_failures;
 pub mod wrong_clocks;

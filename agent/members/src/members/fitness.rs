@@ -55,7 +55,7 @@ impl NodeReport {
 
         Some(NodeReport {
             verdict: Cause::of(node),
-            is_exempt: node.annotation(fitness::ANNOTATION) == Some("false"),
+            is_exempt: fitness::is_exempt(node),
             has_failing_rules: reason_of("NetworkUnavailable") == Some(Cause::RulesNotApplied.reason()),
             is_blocked: reason_of("NetworkBlocked").is_some(),
             unreachable_peers: peers.split_terminator(',').map(String::from).collect(),

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use agent_cluster::clock;
 use agent_cluster::identity::roster::{self, Member};
+use agent_cluster::store;
 use agent_disks::images::Images;
 use agent_disks::images::copies::report::{self, LastCopies};
 use agent_disks::images::copies::survey::Survey;
@@ -15,6 +16,7 @@ use agent_members::members::fitness::unable_to_write;
 use agent_storage::backups::settings::Settings;
 use api::errors::ApiError;
 use api::skein_v1::{FailoverCheck, NodeForecast, QuorumForecast};
+use api::typed::Node;
 use control::Now;
 use control::forecast::Forecaster;
 use control::health::{Health, nodes_with_health};
@@ -43,6 +45,16 @@ pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCh
     let up_nodes = members.iter().filter(|member| !down_nodes.contains(&member.name)).map(Member::node_id);
     let up_nodes: BTreeSet<NodeId> = up_nodes.filter(|id| !unavailable.contains(id)).collect();
     let backups = Settings::from_view(&view).ok();
+
+    let start_failure = |member: &Member| {
+        let node = store::get(&view, Node::KIND, "", &member.name)?;
+        Some((member.name.clone(), api::fitness::start_failure(&node)?.to_string()))
+    };
+    let start_failures = members
+        .iter()
+        .filter(|member| !down_nodes.contains(&member.name))
+        .filter_map(start_failure)
+        .collect();
 
     members.retain(|member| names.is_empty() || names.contains(member.name.as_str()));
     let survey = Survey::of(images, view.clone()).await;
@@ -77,7 +89,7 @@ pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCh
     });
 
     let nodes = receiver.await.map_err(|_| ApiError::Internal("the check was interrupted".into()))?;
-    Ok(FailoverCheck { is_current, nodes })
+    Ok(FailoverCheck { is_current, nodes, start_failures })
 }
 
 /// While the voters change, both the old and the new ones need a majority.

@@ -167,8 +167,9 @@ fn add_nodes(page: &mut Page, cluster: &Cluster, view: &View) {
         let prefix = api::keys::prefix(api::typed::Node::KIND, None);
         let nodes = view.prefix(prefix.as_bytes(), None).filter_map(agent_cluster::store::shared_object);
         let rows = nodes.filter_map(|node| {
-            let cause = api::fitness::Cause::of(&node)?;
-            Some((labels([("name", node.name()), ("reason", cause.reason())]), 1.0))
+            let start_failure = api::fitness::start_failure(&node).map(|_| api::fitness::CANNOT_START_PODS);
+            let reason = api::fitness::Cause::of(&node).map(api::fitness::Cause::reason).or(start_failure)?;
+            Some((labels([("name", node.name()), ("reason", reason)]), 1.0))
         });
         page.add("skein_node_unfit", "A node is alive but unfit. Reported by the leader", rows);
     }

@@ -199,7 +199,9 @@ fn has_replacing_controller(pod: &Object) -> bool {
 }
 
 fn is_schedulable(node: &Object) -> bool {
-    is_condition_true(node, "Ready") && !Node::of(node).spec().unschedulable()
+    is_condition_true(node, "Ready")
+        && !Node::of(node).spec().unschedulable()
+        && api::fitness::start_failure(node).is_none()
 }
 
 /// Extends systemd's stop timeout, after which it would kill the service.

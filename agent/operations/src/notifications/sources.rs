@@ -13,7 +13,7 @@ use agent_cluster::store::{PrefixChanges, Subscription};
 use agent_objects::objects::sealed::Cipher;
 use agent_storage::backups::settings::{HISTORY_KEY, History, SETTINGS, Settings};
 use api::annotations::ROLLED_BACK;
-use api::fitness::Cause;
+use api::fitness::{self, Cause};
 use api::replication::{Record, Status};
 use api::skein_v1::BackupResult;
 use api::typed::{ConditionStatus, Deployment, Node, PersistentVolume, Secret};
@@ -49,6 +49,7 @@ struct NodeSummary {
     name: String,
     health: Health,
     unfit: Option<Cause>,
+    start_failure: Option<String>,
 }
 
 #[derive(PartialEq)]
@@ -188,7 +189,12 @@ fn entry(id: AlertId, reason: &str, summary: &str, certainty: fn(Alert) -> Obser
 }
 
 fn summarize_node(node: &Object) -> Option<NodeSummary> {
-    Some(NodeSummary { name: node.name().into(), health: Health::of(node), unfit: Cause::of(node) })
+    Some(NodeSummary {
+        name: node.name().into(),
+        health: Health::of(node),
+        unfit: Cause::of(node),
+        start_failure: fitness::start_failure(node).map(String::from),
+    })
 }
 
 fn summarize_volume(volume: &Object) -> Option<VolumeSummary> {
@@ -206,7 +212,7 @@ fn summarize_secret(secret: &Object) -> Option<SecretSummary> {
     })
 }
 
-fn observe_node(NodeSummary { name, health, unfit }: &NodeSummary) -> Vec<Entry> {
+fn observe_node(NodeSummary { name, health, unfit, start_failure }: &NodeSummary) -> Vec<Entry> {
     let id = |alert_name| AlertId { name: alert_name, subject: format!("node/{name}") };
 
     let down = match (health, unfit) {
@@ -223,7 +229,12 @@ fn observe_node(NodeSummary { name, health, unfit }: &NodeSummary) -> Vec<Entry>
             let summary = format!("Node {name} is unfit: {}.", cause.message());
             return vec![entry(id(AlertName::NodeUnfit), cause.reason(), &summary, Observation::Problem)];
         }
-        (Health::Healthy | Health::Stale, None) => return Vec::new(),
+        (Health::Healthy | Health::Stale, None) => {
+            let Some(failure) = start_failure else { return Vec::new() };
+            let summary = format!("Node {name} cannot start pods: {failure}.");
+            let reason = fitness::CANNOT_START_PODS;
+            return vec![entry(id(AlertName::NodeUnfit), reason, &summary, Observation::Problem)];
+        }
     };
 
     // An unfit node does not become fit by going down.

@@ -354,7 +354,11 @@ impl PodTask {
 
     async fn take_step(&mut self, step: &Step, pod: Option<&Object>, state: Option<&PodState>) {
         let started_ms = clock::millis();
-        let result = self.execute_step(step, pod).await;
+        let shared = self.shared.clone();
+        let result = match step {
+            Step::Sandbox | Step::Create => shared.starts.watch(Box::pin(self.execute_step(step, pod))).await,
+            _ => self.execute_step(step, pod).await,
+        };
         let took_ms = clock::millis().saturating_sub(started_ms);
         debug!(?step, took_ms, done = result.is_ok(), "step");
 
@@ -371,6 +375,10 @@ impl PodTask {
                 self.mark_failed(pod, reason, &message).await;
             }
             Err(error) => {
+                if matches!(step, Step::Sandbox | Step::Create) {
+                    shared.starts.suspect();
+                }
+
                 self.record_failure(None, &error).await;
                 if let (ActionError::Container { .. }, Some(pod)) = (&error, pod) {
                     self.report_status(pod, state).await;

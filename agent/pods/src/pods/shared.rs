@@ -1,5 +1,5 @@
-//! State shared by the worker and its pod tasks: a way to wake each task, the resources that the pods hold, and
-//! the pods that were replaced.
+//! State shared by the worker and its pod tasks: a way to wake each task, the resources that the pods hold, the
+//! pods that were replaced, and the results of their starts.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use super::allocations::{Allocations, Amounts, Shortage};
 use super::replaced::Replaced;
 use super::sizes::Record;
+use super::start_check::StartResults;
 
 #[derive(Default)]
 pub struct Shared {
@@ -22,6 +23,7 @@ pub struct Shared {
     evictions: Mutex<HashMap<PodUid, String>>,
     allocations: Mutex<Allocations>,
     pub replaced: Replaced,
+    pub starts: StartResults,
     is_confirmed: AtomicBool,
 }
 
@@ -85,6 +87,7 @@ impl Shared {
     pub fn forget(&self, uid: &PodUid) {
         self.hold(uid, None);
         self.take_eviction(uid);
+        self.starts.forget(uid);
         self.wakes().remove(uid);
         if self.replaced.remove(uid) {
             self.wake_all();

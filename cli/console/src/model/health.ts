@@ -122,7 +122,7 @@ export function nodeState(node?: Node, member?: Member): Health {
   if (ready?.status === "False") return { tone: "bad", label: "Not ready" };
 
   const trouble = node?.status?.conditions?.find(
-    ({ type, status }) => /Pressure$|Unavailable$|^ClockSuspect$/.test(type) && status === "True",
+    ({ type, status }) => /Pressure$|Unavailable$|^ClockSuspect$|^CannotStartPods$/.test(type) && status === "True",
   );
   if (trouble) return { tone: "warn", label: trouble.type };
   if (member?.diskFull) return { tone: "warn", label: "Disk full" };

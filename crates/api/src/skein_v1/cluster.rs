@@ -146,6 +146,9 @@ pub struct MemberStatus {
     /// Why the leader has found the node unfit: the reason of a [`Cause`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unfit: Option<String>,
+    /// Why it cannot start pods.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start_failure: Option<String>,
 }
 
 impl MemberStatus {

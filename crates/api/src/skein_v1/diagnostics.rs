@@ -1,5 +1,7 @@
 //! The logs of deleted pods, and the failover check.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// The response of `GET deleted-pods/NAMESPACE[/NAME]`.
@@ -33,6 +35,9 @@ pub struct FailoverCheck {
     /// False if the cluster has no quorum, so that the state may be outdated.
     pub is_current: bool,
     pub nodes: Vec<NodeForecast>,
+    /// Why nodes cannot start pods, by their names. They take no replacements.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub start_failures: BTreeMap<String, String>,
 }
 
 /// What would happen if one node died now.

@@ -467,6 +467,9 @@ fn print_notes(status: &ClusterStatus) {
         if let Some(cause) = member.unfit_cause() {
             println!("Note:      {} is unfit: {}", member.name, cause.message());
         }
+        if let Some(failure) = &member.start_failure {
+            println!("Note:      {} cannot start pods: {}", member.name, output::one_line(failure));
+        }
     }
 
     for MemberStatus { name, .. } in status.members.iter().filter(|member| member.network_blocked) {
@@ -539,6 +542,9 @@ fn member_table(status: &ClusterStatus, nodes: Option<&Value>) -> String {
             format!("{}{}", member.state.as_str(), if member.disk_full { ", disk full" } else { "" });
         if let Some(reason) = &member.unfit {
             state += &format!(", unfit ({reason})");
+        }
+        if member.start_failure.is_some() {
+            state += ", cannot start pods";
         }
 
         let mut row = [member.name.as_str(), &state, member.role.as_str(), &member.address, &member.pod_cidr]

@@ -8,7 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::failover::{Decision, Reason};
 use crate::fencing::policy::{self, DELAY_SECONDS, Delay};
 use crate::health;
-use crate::pod::{PodInfo, Tolerance, container_statuses};
+use crate::pod::{PodInfo, Tolerance};
 use crate::step::Context;
 
 /// How long a Job's last attempt is kept if it has no [`Delay`]. Abandoning it fails the Job, which a short partition must not do.
@@ -47,15 +47,11 @@ pub fn explain(delay: Delay, node: &str) -> String {
 
 /// Whether the pod is known to have run a container. One that runs its init containers is still `Pending`.
 pub fn has_started(pod: &Object, info: &PodInfo) -> bool {
-    info.phase != PodPhase::Pending
-        || container_statuses(pod).any(|status| {
-            let state = status.state();
-            state.running().exists() || state.terminated().exists() || status.restart_count() > 0
-        })
+    info.phase != PodPhase::Pending || super::has_started_container(pod)
 }
 
 /// A Job's pods on one node are lost together, which can use up its retries at once.
-fn is_last_attempt(cx: &Context<'_>, pod: &Object, info: &PodInfo) -> bool {
+pub fn is_last_attempt(cx: &Context<'_>, pod: &Object, info: &PodInfo) -> bool {
     let on_this_node = cx.cache.counts(&info.group).find(|(name, _)| *name == info.node);
     let lost_pods = on_this_node.map_or(1, |(_, count)| count.active);
 

@@ -18,7 +18,10 @@ const MAX_DEFERRAL_MS: u64 = 3_600_000;
 
 /// Whether pods may move to or from a node.
 pub fn is_usable(node: &Object) -> bool {
-    conditions::is_true(node, "Ready") && !Node::of(node).spec().unschedulable() && !node.is_deleting()
+    conditions::is_true(node, "Ready")
+        && !Node::of(node).spec().unschedulable()
+        && !node.is_deleting()
+        && api::fitness::start_failure(node).is_none()
 }
 
 #[derive(Debug, Default)]

@@ -55,6 +55,8 @@ impl<'a> NodeInfo<'a> {
             Some(format!("node(s) had untolerated taint {{{}: {}}}", taint.key(), taint.value()))
         } else if !self.ready {
             Some("node(s) were not ready".into())
+        } else if self.cannot_start_pods {
+            Some("node(s) cannot start pods".into())
         } else if !self.is_selected(pod) {
             Some("node(s) didn't match Pod's node affinity/selector".into())
         } else {
@@ -160,6 +162,17 @@ impl<'a> NodeInfo<'a> {
 
     pub fn label(&self, key: &str) -> Option<&'a str> {
         self.object.label(key)
+    }
+}
+
+/// If no node can start pods, their test may be at fault, and avoiding all of them would stop the cluster.
+pub(super) fn ignore_universal_start_failure(nodes: &mut [NodeInfo<'_>]) {
+    if nodes.iter().any(|node| node.ready && !node.is_cordoned && !node.cannot_start_pods) {
+        return;
+    }
+
+    for node in nodes {
+        node.summary.cannot_start_pods = false;
     }
 }
 

@@ -22,7 +22,7 @@ const AFFINITY_REMEDY: &str =
 
 /// A phrase of the scheduler, the code and the remedy. If nodes are rejected for several reasons, the first row
 /// that matches applies: those nodes came closest to running the pod.
-const OBSTACLES: [(&str, &str, &str); 15] = [
+const OBSTACLES: [(&str, &str, &str); 16] = [
     ("No node has the label", NO_MATCHING_NODE, LABEL_REMEDY),
     ("The data of persistentvolumeclaim", "VolumeOnUnavailableNode", "Make that node available to the pod"),
     ("persistentvolumeclaim", "ClaimUnavailable", "Run 'skein why' on the claim"),
@@ -43,6 +43,7 @@ const OBSTACLES: [(&str, &str, &str); 15] = [
         "UntoleratedTaint",
         "Add a toleration to the pod, or remove the taint with 'skein taint'",
     ),
+    ("cannot start pods", "CannotStartPods", "Repair the nodes that 'skein cluster status' names"),
     ("were unschedulable", "NodeCordoned", "Run 'skein uncordon NODE'"),
     ("were not ready", "NodeNotReady", "Repair the nodes: see 'skein why -A'"),
     ("node affinity/selector", NO_MATCHING_NODE, LABEL_REMEDY),

@@ -5,7 +5,7 @@ use agent_cluster::testing::Bed;
 use agent_storage::backups::settings::DEFAULT_SCHEDULE;
 use api::replication::{PROVISIONER, ReplicaState};
 use api::skein_v1::BackupRun;
-use control::health::{with_health, with_verdict};
+use control::health::{set_condition, with_health, with_verdict};
 use serde_json::json;
 
 use super::*;
@@ -104,6 +104,20 @@ fn node_is_down_until_it_returns_or_is_removed() {
     let node = fixture.bed.get("Node", "a").unwrap();
     fixture.bed.remove(&node);
     assert_eq!(fixture.state(AlertName::NodeDown), "");
+}
+
+#[test]
+fn node_that_cannot_start_pods_is_unfit_until_it_can() {
+    let mut fixture = Fixture::new();
+
+    for (status, expected) in [("True", "CannotStartPods"), ("False", "")] {
+        let now = fixture.now;
+        fixture
+            .bed
+            .change("Node", "a", |node| set_condition(node, "CannotStartPods", status, "", "broken", now));
+
+        assert_eq!(fixture.state(AlertName::NodeUnfit), expected);
+    }
 }
 
 #[test]

@@ -19,6 +19,7 @@ use super::hooks::Hook;
 use super::lookups::Lookups;
 use super::pulling::Puller;
 use super::{ActionError, failed};
+use crate::pods::shared::Shared;
 use crate::pods::status::Reason;
 use crate::pods::{PodHost, claims, spec};
 
@@ -42,6 +43,7 @@ pub(super) enum Outcome {
 
 pub(super) struct Launch {
     pub(super) host: Arc<PodHost>,
+    pub(super) shared: Arc<Shared>,
     pub(super) uid: PodUid,
     pub(super) lookups: Lookups,
     pub(super) puller: Puller,
@@ -130,6 +132,7 @@ impl Launch {
 
         let held_output = spec.awaits_viewer.then(|| (spec.name.clone(), spec.attempt));
         runtime.start_container(&self.uid, spec).await?;
+        self.shared.starts.record_run(&self.uid, &self.pod);
         if let Some((name, attempt)) = held_output {
             self.release_output_soon(name, attempt);
         }
@@ -143,6 +146,7 @@ impl Launch {
         match error {
             // The runtime records this as the attempt's exit.
             StartError::CannotRun(exit) => {
+                self.shared.starts.record_refusal(&self.uid, &self.pod);
                 info!(pod = self.pod.name(), container = self.name, message = %exit.message, "container cannot run");
                 let message = format!("Error: container {} cannot run: {}", self.name, exit.message);
                 Report::warning(Pod::KIND, &self.pod, "Failed", &message)

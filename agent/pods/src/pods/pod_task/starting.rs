@@ -1,6 +1,7 @@
 //! Runs each [`Launch`] in a task of its own, and tracks the starts that are in flight or wait for a retry.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use agent_cluster::clock;
 use agent_cores::pods::plan::{self, Activity};
@@ -15,6 +16,7 @@ use super::launch::{Launch, Outcome};
 use super::observing::run_time_ms;
 use super::pulling::Puller;
 use super::{ActionError, PodTask, retry_delay};
+use crate::pods::start_check::SLOW_START;
 use crate::pods::status;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,6 +48,8 @@ pub(super) struct Starts {
     /// By the monotonic clock.
     retry_at_ms: BTreeMap<String, u64>,
     pullers: BTreeMap<String, Puller>,
+    /// Since when the starts have ended only with the wait for an image.
+    pulling_since_ms: Option<u64>,
 }
 
 impl Starts {
@@ -132,11 +136,14 @@ impl PodTask {
         let failures = self.starts.failures.get(name).copied().unwrap_or(0);
         let mut launch = self.new_launch(pod, name, failures);
         let result_sender = self.start_result_sender.clone();
+        let shared = self.shared.clone();
 
         clock::spawn_in_span(async move {
             let started_ms = clock::millis();
             let outcome = match work {
-                Work::Start { attempt } => launch.start(attempt, cancelled).await,
+                Work::Start { attempt } => {
+                    shared.starts.watch(Box::pin(launch.start(attempt, cancelled))).await
+                }
                 Work::Discard => launch.discard().await,
             };
 
@@ -165,6 +172,7 @@ impl PodTask {
 
         Launch {
             host: self.host.clone(),
+            shared: self.shared.clone(),
             uid: self.uid.clone(),
             lookups: self.lookups.clone(),
             puller: puller
@@ -182,6 +190,7 @@ impl PodTask {
         self.starts.pullers.insert(name.clone(), puller);
 
         let Some(start) = self.starts.in_flight.remove(&name) else { return };
+        self.check_pull_duration(&outcome);
 
         match &outcome {
             Outcome::Started | Outcome::Abandoned => {
@@ -203,7 +212,22 @@ impl PodTask {
         }
     }
 
+    /// A pull that does not end may be waiting for this node's disk.
+    fn check_pull_duration(&mut self, outcome: &Outcome) {
+        if !matches!(outcome, Outcome::NotPrepared(ActionError::ImagePending)) {
+            self.starts.pulling_since_ms = None;
+            return;
+        }
+
+        let now_ms = clock::millis();
+        let since_ms = *self.starts.pulling_since_ms.get_or_insert(now_ms);
+        if Duration::from_millis(now_ms - since_ms) >= SLOW_START {
+            self.shared.starts.suspect();
+        }
+    }
+
     async fn retry_start_later(&mut self, name: String, start: &InFlight, error: &ActionError) {
+        self.shared.starts.suspect();
         self.record_failure(Some(&name), error).await;
 
         let failures = self.starts.failures.entry(name.clone()).or_default();

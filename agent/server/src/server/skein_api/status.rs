@@ -81,6 +81,7 @@ pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
             peers_unreachable: node.as_ref().is_some_and(agent_operations::node::has_unreachable_peers),
             clock_problem: node.as_ref().and_then(agent_operations::node::clock_problem),
             unfit: node.as_ref().and_then(api::fitness::Cause::of).map(|cause| cause.reason().into()),
+            start_failure: node.as_ref().and_then(api::fitness::start_failure).map(String::from),
         }
     });
 

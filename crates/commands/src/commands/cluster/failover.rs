@@ -46,7 +46,7 @@ impl CheckFailover {
         match self.output.format {
             Some(Format::Json) => output::raw(&output::json(&response)),
             Some(Format::Yaml) => output::raw(&output::yaml(&response)),
-            _ => output::print(&report(&check.nodes)),
+            _ => output::print(&(report(&check.nodes) + &notes(&check))),
         }
 
         let is_at_risk =
@@ -74,6 +74,18 @@ fn report(nodes: &[NodeForecast]) -> String {
         if !lines.is_empty() {
             text += &format!("\nIf {} dies:\n  {}\n", node.node, lines.join("\n  "));
         }
+    }
+
+    text
+}
+
+fn notes(check: &FailoverCheck) -> String {
+    let mut text = String::new();
+    for (node, failure) in &check.start_failures {
+        text += &format!(
+            "\n{node} cannot start pods, so it takes no replacements: {}\n",
+            output::one_line(failure)
+        );
     }
 
     text

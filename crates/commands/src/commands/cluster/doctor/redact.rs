@@ -57,7 +57,8 @@ pub const KINDS: [(&str, &str); 19] = [
 ];
 
 /// The reasons of events whose messages hold only names, numbers and skein's own text.
-const PLAIN_EVENTS: &str = "AddressHeld AddressPending AgentAway BackOff Completed Evicted FailedBinding FailedScheduling \
+const PLAIN_EVENTS: &str = "AcceptsPods AddressHeld AddressPending AgentAway BackOff CannotStartPods Completed Evicted \
+    FailedBinding FailedScheduling NodeCannotStartPods \
     ImageLost ImagePlatformMismatch ImageUnavailable ImageUnderReplicated Killing NoBackend NodeDead NodeHasDiskPressure \
     NodeFit NodeNotReady NodePorts NodeUnfit PortTaken Preempted ProvisioningFailed ProvisioningSucceeded Pulled Pulling RulesNotApplied \
     ScalingReplicaSet Scheduled Started StateDiffers StoreReplaced SuccessfulCreate SuccessfulDelete TaintManagerEviction Thawed";

@@ -25,7 +25,7 @@ use agent_cluster::{clock, keyring, restart};
 use agent_disks::images::copies::report::ImageHealth;
 use agent_disks::volumes;
 use agent_members::members::{address, advertised, duplicate_members, timeout_factor};
-use agent_members::recovery::{order, rebuild};
+use agent_members::recovery::{copies, order, rebuild};
 use agent_pods::pods;
 use agent_server::server;
 use agent_server::server::http::{self, HttpResponse};
@@ -224,6 +224,7 @@ pub async fn run(config: Config) -> Result<(), RunError> {
                 return Err(RunError::Duplicate(why));
             }
 
+            copies::check(&config, &identity).await.map_err(RunError::Duplicate)?;
             order::execute(&config.data, &mut identity)?;
             info!(name = %identity.member.name, cluster = %identity.cluster, "starting as a cluster member");
 

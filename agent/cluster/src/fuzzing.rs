@@ -115,6 +115,7 @@ fn requests() -> Vec<Vec<u8>> {
         Request::StopDrill { id: text() },
         Request::SignToken(b"{}".to_vec()),
         Request::Incarnation { number: 1 << 50, place: "host2 (10.0.0.2)".into() },
+        Request::CheckCopy { last_start: 1 << 50, place: "host4 (10.0.0.4)".into() },
     ];
 
     samples.iter().map(wire::encode).collect()

@@ -33,6 +33,8 @@ pub const STORE_SEEN_FILE: &str = "store-seen";
 pub const CREDENTIAL_FILES: [&str; 3] = ["node.key", "node.crt", "ca.crt"];
 /// The number of times the agent has started.
 const BOOT_FILE: &str = "boot";
+/// In `DATA/member`: the IDs of the agent's latest starts.
+pub const STARTS_FILE: &str = "starts";
 /// Holds the cluster's ID while the cluster is being created.
 const CREATION_MARKER: &str = "founding";
 /// The sealed keyring of a new cluster, until it is in the store.
@@ -201,8 +203,15 @@ pub fn remove_member_files(data: &Path) {
     let _ = fs::remove_file(member.join(IDENTITY_FILE));
     let _ = File::open(&member).and_then(|directory| directory.sync_all());
 
-    let state_files =
-        [STORE_SEEN_FILE, MEMBERS_FILE, BOOT_FILE, FIRST_KEYRING_FILE, ENCRYPTION_FILE, CREATION_MARKER];
+    let state_files = [
+        STORE_SEEN_FILE,
+        MEMBERS_FILE,
+        BOOT_FILE,
+        STARTS_FILE,
+        FIRST_KEYRING_FILE,
+        ENCRYPTION_FILE,
+        CREATION_MARKER,
+    ];
     for name in CREDENTIAL_FILES.into_iter().chain(state_files) {
         let _ = fs::remove_file(member.join(name));
     }
@@ -237,15 +246,19 @@ pub fn remove_joining_keys(data: &Path) {
 
 /// Increments the boot number durably. Call it before sending anything, because gossip identities contain it.
 pub fn next_boot(data: &Path) -> Result<u64, IdentityError> {
-    let path = data.join("member").join(BOOT_FILE);
-    let last_boot =
-        fs::read_to_string(&path).ok().and_then(|text| text.trim().parse::<u64>().ok()).unwrap_or(0);
-    // A number repeats only if both files are corrupted.
-    let last_boot =
-        last_boot.max(BootMark::read(&data.join("member").join(STORE_SEEN_FILE)).map_or(0, |seen| seen.boot));
-    write_number(&path, &(last_boot + 1).to_string())?;
+    let boot = last_boot(data) + 1;
+    write_number(&data.join("member").join(BOOT_FILE), &boot.to_string())?;
 
-    Ok(last_boot + 1)
+    Ok(boot)
+}
+
+/// The number that [`next_boot`] has last returned, or zero.
+pub fn last_boot(data: &Path) -> u64 {
+    let text = fs::read_to_string(data.join("member").join(BOOT_FILE)).unwrap_or_default();
+    let seen = BootMark::read(&data.join("member").join(STORE_SEEN_FILE));
+
+    // A number repeats only if both files are corrupted.
+    text.trim().parse().unwrap_or(0).max(seen.map_or(0, |seen| seen.boot))
 }
 
 /// Like [`write_durably`], but overwrites the file in place if the disk is full, so that the agent can still

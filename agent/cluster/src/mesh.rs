@@ -12,6 +12,7 @@ mod hints;
 mod idleness;
 pub mod join;
 mod links;
+pub mod original;
 pub(crate) mod packets;
 mod port;
 pub(crate) mod priority;

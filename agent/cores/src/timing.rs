@@ -143,6 +143,8 @@ pub const INCARNATION_INTERVAL: Duration = ms(2_000);
 /// How long the leader listens for a duplicate of a node that requests a new key. Covers delayed
 /// announcements and two more.
 pub const DUPLICATE_DETECTION: Duration = ms(7_000);
+/// How long a starting agent waits to hear from its listed address whether its disk is a copy.
+pub const COPY_CHECK_TIMEOUT: Stretched = Stretched(ms(3_000));
 /// How long a node with an untrusted store tries to rejoin without a response from a leader.
 pub const REJOIN_TIMEOUT: Duration = ms(30_000);
 /// Interval at which the leader compares the replicas' states.

@@ -10,6 +10,7 @@ pub mod announcement;
 pub mod backup;
 pub(crate) mod claim;
 pub mod consistency;
+pub mod copies;
 pub mod order;
 pub mod rebuild;
 pub mod survey;

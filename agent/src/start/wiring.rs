@@ -21,6 +21,7 @@ use agent_members::members;
 use agent_members::members::lifecycle::Lifecycle;
 use agent_members::members::probe::Pings;
 use agent_members::members::{address, duplicate_members, feed_candidates, gossip};
+use agent_members::recovery::copies::Starts;
 use agent_members::recovery::{Recovery, backup, rebuild};
 use agent_network::network::Sources;
 use agent_network::network::dns;
@@ -73,6 +74,7 @@ pub(super) async fn start(
     let (runtime, events) = open_runtime(config).await?;
     let addresses = Addresses::open(&config.run)?;
     let boot = identity::next_boot(&config.data)?;
+    let starts = Starts::record(config, boot);
     let roster = Roster::default();
     roster.replace(identity.known.clone());
 
@@ -179,6 +181,7 @@ pub(super) async fn start(
         recovery: server.recovery.clone(),
         access: server.access.clone(),
         incarnations: Arc::default(),
+        starts,
         pings: pings.clone(),
         gossip,
         images: host.images.clone(),

@@ -12,3 +12,11 @@ pub fn parse_address(text: &str) -> Option<SocketAddr> {
     let with_port = text.parse::<SocketAddr>().ok();
     with_port.or_else(|| text.parse().ok().map(|ip| SocketAddr::new(ip, MESH_PORT)))
 }
+
+/// What to do after two machines have run as one node, and both agents have stopped.
+pub fn duplicate_remedy(name: &str) -> String {
+    format!(
+        "Switch the copy off, and run 'skein node rm {name}' on another node. On the original, run 'skein node \
+         reset', which keeps its volumes, and join again with '--name {name}'"
+    )
+}

@@ -168,8 +168,9 @@ fn data_node_cause(reader: &Reader<'_>, claim: &Object, volume: &Object) -> Opti
 
     match reader.get(Node::KIND, "", name) {
         Ok(node) => {
-            let cause =
-                unavailable("is not ready").remedy(&remedy).continued_by(&nodes::traced_outage(&node)?);
+            let cause = unavailable("is not ready")
+                .remedy(&remedy)
+                .continued_by(&nodes::traced_outage(reader, &node)?);
             // The containers of a node that is not dead keep running.
             Some(if NodeHealth::of(&node) == NodeHealth::Dead { cause } else { cause.at_most_degraded() })
         }
@@ -209,7 +210,7 @@ fn replication_cause(reader: &Reader<'_>, claim: &Object, record: &Record) -> Op
     let cause = cause.remedy("Bring its nodes back. 'skein volume ls' shows the state of both copies");
     let mut nodes =
         record.replicas().into_iter().filter_map(|replica| reader.get(Node::KIND, "", &replica.node).ok());
-    Some(match nodes.find_map(|node| nodes::traced_outage(&node)) {
+    Some(match nodes.find_map(|node| nodes::traced_outage(reader, &node)) {
         Some(outage) => cause.continued_by(&outage),
         None => cause,
     })

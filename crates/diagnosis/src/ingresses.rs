@@ -104,7 +104,8 @@ fn unserved_cause(reader: &Reader<'_>, ingress: &Object) -> Option<Cause> {
     let cause = Cause::failing("ProxyNotListening", "No node's Ingress proxy is listening")
         .remedy("Free the ports 80 and 443 on a node: see 'skein doctor'");
     let all_nodes = reader.list(Node::KIND, "").unwrap_or_default();
-    let node_cause = all_nodes.iter().find_map(|node| nodes::examine(node).traced(Node::KIND, node).pop());
+    let node_cause =
+        all_nodes.iter().find_map(|node| nodes::examine(reader, node).traced(Node::KIND, node).pop());
 
     Some(match node_cause {
         Some(node_cause) => cause.continued_by(&node_cause),

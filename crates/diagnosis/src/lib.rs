@@ -128,7 +128,7 @@ fn add_problems(reader: &Reader<'_>, kind: &'static Kind, namespace: &str, probl
 
 fn examine(reader: &Reader<'_>, kind: &'static Kind, object: &Object) -> Finding {
     match kind.id() {
-        Node::ID => nodes::examine(object),
+        Node::ID => nodes::examine(reader, object),
         Pod::ID => pods::examine(reader, object),
         PersistentVolumeClaim::ID => claims::examine(reader, object),
         Service::ID => services::examine(reader, object),

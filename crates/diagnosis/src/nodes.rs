@@ -6,7 +6,7 @@ use api::typed::Node;
 use control::health::Health;
 
 use crate::finding::{Cause, Finding, link};
-use crate::reader::condition;
+use crate::reader::{Reader, condition};
 
 /// The conditions that report a problem when they are true, each with its remedy.
 const PROBLEMS: [(&str, &str); 5] = [
@@ -17,9 +17,9 @@ const PROBLEMS: [(&str, &str); 5] = [
     ("NetworkUnavailable", "See 'skein net check'"),
 ];
 
-pub fn examine(node: &Object) -> Finding {
+pub fn examine(reader: &Reader<'_>, node: &Object) -> Finding {
     let name = node.name();
-    let mut causes = Vec::from_iter(outage(node));
+    let mut causes = Vec::from_iter(outage(reader, node));
 
     // The other conditions of a node that is down are outdated.
     if !Health::of(node).is_down() {
@@ -67,8 +67,16 @@ pub fn traced_start_failure(node: &Object) -> Option<Cause> {
 }
 
 /// Why a node is not ready.
-fn outage(node: &Object) -> Option<Cause> {
+fn outage(reader: &Reader<'_>, node: &Object) -> Option<Cause> {
     let name = node.name();
+    if let Some(locations) = reader.duplicates(node) {
+        let message =
+            format!("Two machines have run as node {name}, so both agents have stopped: {locations}");
+        return Some(
+            Cause::failing("DuplicateIdentity", &message).remedy(&api::members::duplicate_remedy(name)),
+        );
+    }
+
     if condition(node, "Ready", True).is_some() {
         return None;
     }
@@ -96,6 +104,6 @@ fn outage(node: &Object) -> Option<Cause> {
 }
 
 /// Why a node is not ready, for the chain of an object that depends on it.
-pub fn traced_outage(node: &Object) -> Option<Cause> {
-    Some(outage(node)?.via(link(Node::KIND, node, &state(node))))
+pub fn traced_outage(reader: &Reader<'_>, node: &Object) -> Option<Cause> {
+    Some(outage(reader, node)?.via(link(Node::KIND, node, &state(node))))
 }

@@ -125,7 +125,7 @@ fn node_cause(reader: &Reader<'_>, pod: &Object) -> Option<Cause> {
 
     let cause = match reader.get(Node::KIND, "", name) {
         Ok(node) => {
-            let outage = nodes::traced_outage(&node)?;
+            let outage = nodes::traced_outage(reader, &node)?;
             match reported {
                 Some(message) => outage.reworded(message),
                 None => outage,

@@ -141,6 +141,11 @@ impl<'a> Reader<'a> {
         unready_nodes.contains(name)
     }
 
+    /// The locations of two machines that have run as a node. Whoever may read the Node may know them.
+    pub fn duplicates(&self, node: &Object) -> Option<String> {
+        self.source.duplicates(node)
+    }
+
     /// The TCP addresses on which a pod that the caller has read listens, if they are known.
     pub fn listeners(&self, pod: &Object) -> Option<Vec<SocketAddr>> {
         let spec = Pod::of(pod).spec();

@@ -26,6 +26,9 @@ pub trait Source {
     /// The TCP addresses on which a pod listens, if they are known.
     fn listeners(&self, pod: &Object) -> Option<Vec<SocketAddr>>;
 
+    /// The locations of two machines that were stopped because both ran as this node.
+    fn duplicates(&self, node: &Object) -> Option<String>;
+
     /// The networks of a pod and of a Service with these endpoints, if the pod cannot reach the Service's.
     fn separation(&self, pod: &Object, service: &Object, endpoints: &[Ipv4Addr]) -> Option<Separation>;
 

@@ -89,6 +89,9 @@ async fn accept(
         Some(tls::JOIN_ALPN | tls::OLD_JOIN_ALPN) => {
             return super::join::serve(mesh, connection, permit).await;
         }
+        Some(tls::ORIGINAL_ALPN) if authenticated_peer(&mesh, &connection) == Some(mesh.me()) => {
+            return super::original::serve(mesh, connection).await;
+        }
         Some(tls::CONTROL_ALPN) => Class::Control,
         Some(tls::BULK_ALPN) => Class::Bulk,
         Some(protocol) if *protocol == mesh.0.raft_protocol => Class::Raft,
@@ -252,7 +255,7 @@ async fn read_raft(mesh: Mesh, from: NodeId, mut stream: RecvStream) {
     }
 }
 
-async fn read_request(
+pub(super) async fn read_request(
     mesh: Mesh,
     from: NodeId,
     (send, mut receive): (SendStream, RecvStream),

@@ -32,6 +32,8 @@ const RAFT_ALPN: &[u8] = b"skein-raft/1";
 pub const JOIN_ALPN: &[u8] = b"skein-join/3";
 /// The join protocol before 0.2.0, whose nodes assume the default network settings.
 pub const OLD_JOIN_ALPN: &[u8] = b"skein-join/2";
+/// A starting agent asks the running agent with its own key whether its disk is a copy.
+pub const ORIGINAL_ALPN: &[u8] = b"skein-original/1";
 
 /// ALPN of the connection between replicas. After the first recovery it includes the cluster epoch, so
 /// replicas of different epochs cannot exchange messages. The other connections work across epochs, because
@@ -79,7 +81,7 @@ pub fn server_config(
 
     config.alpn_protocols = match half {
         Half::Mesh => {
-            vec![CONTROL_ALPN.to_vec(), BULK_ALPN.to_vec(), JOIN_ALPN.to_vec(), OLD_JOIN_ALPN.to_vec()]
+            [CONTROL_ALPN, BULK_ALPN, JOIN_ALPN, OLD_JOIN_ALPN, ORIGINAL_ALPN].map(<[u8]>::to_vec).into()
         }
         Half::Raft => vec![raft_alpn(epoch)],
     };
@@ -106,6 +108,31 @@ pub fn client_config(
     class: Class,
     epoch: u64,
 ) -> Result<quinn::ClientConfig, MeshError> {
+    let protocol = match class {
+        Class::Control => CONTROL_ALPN.to_vec(),
+        Class::Bulk => BULK_ALPN.to_vec(),
+        Class::Raft => raft_alpn(epoch),
+    };
+
+    member_client_config(credential, roster, unknown_nodes, protocol, class.half())
+}
+
+/// The client configuration for [`ORIGINAL_ALPN`].
+pub fn original_client_config(
+    credential: &Credential,
+    roster: Roster,
+    unknown_nodes: Arc<UnknownNodes>,
+) -> Result<quinn::ClientConfig, MeshError> {
+    member_client_config(credential, roster, unknown_nodes, ORIGINAL_ALPN.to_vec(), Half::Mesh)
+}
+
+fn member_client_config(
+    credential: &Credential,
+    roster: Roster,
+    unknown_nodes: Arc<UnknownNodes>,
+    protocol: Vec<u8>,
+    half: Half,
+) -> Result<quinn::ClientConfig, MeshError> {
     let mut config = rustls::ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(tls_error)?
@@ -117,14 +144,8 @@ pub fn client_config(
         }))
         .with_client_cert_resolver(Arc::new(credential.clone()));
 
-    let protocol = match class {
-        Class::Control => CONTROL_ALPN.to_vec(),
-        Class::Bulk => BULK_ALPN.to_vec(),
-        Class::Raft => raft_alpn(epoch),
-    };
-
     config.alpn_protocols = vec![protocol];
-    quic_client_config(config, class.half())
+    quic_client_config(config, half)
 }
 
 /// The client configuration of a joining node, which trusts only the CA with this hash.

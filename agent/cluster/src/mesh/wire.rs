@@ -150,6 +150,9 @@ pub enum Request {
     RotateKeys(RotationOrder),
     /// Report the TCP addresses on which these pods of the receiver listen. From cluster version 6 on.
     Listeners { uids: Vec<String> },
+    /// To the agent with the sender's own key: the sender's disk was last used by this start. Answered by
+    /// `DuplicateIdentity` if that proves it a copy (`agent_members::recovery::copies`). Only on `mesh::original`.
+    CheckCopy { last_start: u64, place: String },
 }
 
 /// What an operator wants done with the cluster's keys (`crate::keyring::rotation`).

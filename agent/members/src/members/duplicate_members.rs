@@ -1,19 +1,22 @@
 //! Handles two machines that run with the same node identity, after a disk or virtual machine was cloned.
 //!
 //! [`super::incarnations`] detects this. Both agents stop until an operator intervenes, because their Raft
-//! votes and acknowledgements may conflict.
+//! votes and acknowledgements may conflict. `recovery::copies` refuses most copies before it comes to that.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use agent_cluster::cluster::Cluster;
+use agent_cluster::events::Report;
 use agent_cluster::identity::roster::Member;
 use agent_cluster::mesh::wire::{Request, Response};
-use agent_cluster::store::TransactionBuilder;
+use agent_cluster::store::{self, TransactionBuilder};
 use agent_cluster::{clock, identity};
 use agent_cores::timing;
+use api::members::duplicate_remedy;
+use api::typed::Node;
 use parking_lot::Mutex;
-use raft_store::NodeId;
+use raft_store::{NodeId, View};
 use tracing::error;
 
 use crate::members::address::source_address;
@@ -40,6 +43,14 @@ pub fn report_duplicate(cluster: &Cluster, from: NodeId, [one, other]: &[String;
     error!(%name, %one, %other, "two machines have the same node identity because a disk was cloned; rejecting both");
 
     let locations = format!("{one} and {other}");
+    let view = cluster.store.view();
+    if recorded_in_store(&view, &name).is_none()
+        && let Some(node) = store::get(&view, Node::KIND, "", &name)
+    {
+        let message = duplicate_message(&name, &locations);
+        Report::warning(Node::KIND, &node, "DuplicateIdentity", &message).send_in_background(cluster);
+    }
+
     // The other machine may be talking to a different member, so the store notifies it and everyone else.
     let store = cluster.store.clone();
     let transaction = TransactionBuilder::new().put(&key(&name), &locations).build();
@@ -58,9 +69,8 @@ pub fn key(name: &str) -> String {
 }
 
 /// The locations of the duplicates, if the store records any for this member.
-fn recorded_in_store(cluster: &Cluster) -> Option<String> {
-    let view = cluster.store.view();
-    let entry = view.get(key(cluster.name()).as_bytes())?;
+pub fn recorded_in_store(view: &View, name: &str) -> Option<String> {
+    let entry = view.get(key(name).as_bytes())?;
     Some(String::from_utf8_lossy(entry.value()).into_owned())
 }
 
@@ -69,7 +79,7 @@ fn recorded_in_store(cluster: &Cluster) -> Option<String> {
 pub async fn run(cluster: Arc<Cluster>) {
     let number = clock::random_u64();
     loop {
-        if let Some(locations) = recorded_in_store(&cluster) {
+        if let Some(locations) = recorded_in_store(&cluster.store.view(), cluster.name()) {
             stop(&cluster, &locations);
         }
 
@@ -129,21 +139,26 @@ pub fn stop_as_duplicate(data: &Path, name: &str, locations: &str) -> ! {
     let why = duplicate_message(name, locations);
     error!("{why}");
 
+    record_on_disk(data, &why);
+    std::process::exit(71);
+}
+
+/// Makes every later start fail with this error.
+pub(crate) fn record_on_disk(data: &Path, why: &str) {
     if let Err(error) = identity::write_durably(&marker_path(data), why.as_bytes()) {
         error!(%error, "cannot record the duplicate identity on disk: the agent will restart and be rejected again");
     }
-    std::process::exit(71);
 }
 
 fn duplicate_message(name: &str, locations: &str) -> String {
     format!(
         "two machines are running as node {name}: {locations}. One disk is a clone of the other, so neither \
-         store can be trusted. Run 'skein node rm {name}' on another node and 'skein node reset' on both \
-         machines, then join them again under different names"
+         store can be trusted. {}",
+        duplicate_remedy(name)
     )
 }
 
-fn marker_path(data: &Path) -> PathBuf {
+pub(crate) fn marker_path(data: &Path) -> PathBuf {
     data.join("member").join("doubled")
 }
 

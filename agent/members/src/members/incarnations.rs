@@ -4,8 +4,8 @@
 //! superseded incarnation is heard again, both are running. There is no way to tell which is the original.
 //!
 //! Addresses would not tell, because a node can move, have several or be behind NAT, and a clone has the same
-//! boot counter. A cloned voter can vote twice in the roughly five seconds before detection. A cloned sole
-//! voter becomes two clusters, which nothing can detect.
+//! boot counter. A cloned voter that `recovery::copies` has not refused can vote twice in the roughly five seconds
+//! before detection. Such a clone of a sole voter becomes a second cluster, which nothing can detect.
 
 use std::collections::BTreeMap;
 

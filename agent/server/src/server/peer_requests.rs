@@ -20,6 +20,7 @@ use agent_members::members::incarnations::Incarnations;
 use agent_members::members::probe::Pings;
 use agent_members::members::{duplicate_members, leader_requests};
 use agent_members::recovery;
+use agent_members::recovery::copies::{self, Starts};
 use agent_members::recovery::rebuild::admission::{self, RejoinRequest};
 use agent_members::recovery::{Recovery, consistency};
 use agent_network::network::{FabricHandle, draining};
@@ -41,6 +42,7 @@ pub struct PeerServer {
     pub keyring: KeyAccess,
     pub recovery: Arc<Recovery>,
     pub incarnations: Arc<Mutex<Incarnations>>,
+    pub starts: Starts,
     pub pings: Arc<Pings>,
     pub gossip: mpsc::UnboundedSender<GossipRequest>,
     pub images: Arc<Images>,
@@ -177,6 +179,9 @@ async fn handle(
         }
         Request::Incarnation { number, place } => {
             duplicate_members::handle_announcement(cluster, &peers.incarnations, from, number, &place)
+        }
+        Request::CheckCopy { last_start, place } => {
+            copies::handle_check(cluster, &peers.starts, from, last_start, &place)
         }
         Request::DataKeys => peers.keyring.handle_request(from),
         Request::SignToken(bytes) => issue::handle_request(&peers.keyring, from, &bytes).await,

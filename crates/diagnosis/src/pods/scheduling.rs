@@ -79,7 +79,7 @@ pub fn causes(reader: &Reader<'_>, pod: &Object, claim_causes: Vec<(String, Caus
 
     if let Some(name) = pinned_node(pod)
         && let Ok(node) = reader.get(Node::KIND, "", name)
-        && let Some(outage) = nodes::traced_outage(&node)
+        && let Some(outage) = nodes::traced_outage(reader, &node)
     {
         return vec![outage.reworded(&format!("The pod is pinned to node {name}, which is not ready"))];
     }

@@ -24,6 +24,8 @@ pub struct Cluster {
     /// The caller's right to read a kind in a namespace.
     pub may_read: fn(&Kind, &str) -> bool,
     pub listeners: Vec<&'static str>,
+    /// A node that two machines have run as.
+    pub duplicated_node: Option<&'static str>,
     pub separation: Option<Separation>,
     /// Whether the policy `guard` blocks a connection.
     pub is_blocked: fn(Direction, Peer<'_>) -> bool,
@@ -72,6 +74,7 @@ impl Cluster {
             objects: BTreeMap::new(),
             may_read: |_, _| true,
             listeners: vec!["0.0.0.0:8080"],
+            duplicated_node: None,
             separation: None,
             is_blocked: |_, _| false,
             reads: Cell::new(0),
@@ -318,6 +321,10 @@ impl Source for Cluster {
             .into_iter()
             .map(|object| Arc::new(Summary::of(kind, object)))
             .collect()
+    }
+
+    fn duplicates(&self, node: &Object) -> Option<String> {
+        (self.duplicated_node == Some(node.name())).then(|| "one and another".into())
     }
 
     fn listeners(&self, _: &Object) -> Option<Vec<SocketAddr>> {

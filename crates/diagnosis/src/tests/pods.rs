@@ -227,6 +227,16 @@ fn pod_that_is_pinned_to_a_dead_node_waits_for_it() {
 }
 
 #[test]
+fn duplicated_node_is_told_to_rejoin_under_its_name() {
+    let mut cluster = Cluster::site();
+    cluster.set_node_health("host1", NodeHealth::AgentDown);
+    cluster.duplicated_node = Some("host1");
+
+    cluster.expect("Node/host1", Failing, "DuplicateIdentity", "--name host1");
+    cluster.expect("Ingress/web", Degraded, "DuplicateIdentity", "one and another");
+}
+
+#[test]
 fn pod_on_a_node_without_its_agent_is_degraded() {
     let mut cluster = Cluster::site();
     cluster.set_node_health("host1", NodeHealth::AgentDown);

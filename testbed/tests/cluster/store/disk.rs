@@ -13,6 +13,7 @@ use crate::support::disks::{
     CONFIG_MAPS_PATH, STORE_DIRECTORY, crc32c, fill_store_disk, free_store_disk, has_map, with_small_disks,
     write_large_map,
 };
+use crate::support::shell::try_sh;
 use crate::support::world::{World, pod, web_deployment};
 
 /// The deadline of a request, plus a margin for a busy machine.
@@ -398,9 +399,9 @@ fn store_of_a_newer_version_is_refused_unchanged() {
     assert!(fs::read(&segment).unwrap() == bytes, "nothing was changed");
 }
 
-#[test]
-fn cloned_disk_stops_both_nodes() {
-    let world = World::without_agents(4, "doubled");
+/// Three voters, and a fourth host without an agent.
+fn with_spare_host(name: &str) -> World {
+    let world = World::without_agents(4, name);
     for index in 0..3 {
         world.host(index).start_agent().unwrap();
         world.wait_for_unjoined_agent(index);
@@ -411,14 +412,93 @@ fn cloned_disk_stops_both_nodes() {
     world.join(0, 2);
     world.wait_for_voters(3);
 
-    // Clone a follower's identity and store to the fourth host.
+    world
+}
+
+/// Clones a node's identity and store to the fourth host.
+fn clone_to_spare_host(world: &World, original: usize) {
+    copy_tree(&world.host(original).data_path().join("member"), &world.host(3).data_path().join("member"));
+    copy_tree(&store_path(world, original), &store_path(world, 3));
+}
+
+#[test]
+fn outdated_copy_is_refused_and_the_original_continues() {
+    let world = with_spare_host("copied");
+    let original = world.follower();
+    let name = world.host(original).name().to_owned();
+    let others: Vec<usize> = (0..3).filter(|index| *index != original).collect();
+    let witness = others[0];
+    let member = || {
+        let status = world.status(witness).unwrap_or_default();
+        let mut members = status["members"].as_array().into_iter().flatten();
+        members.find(|member| member["name"] == name).cloned().unwrap_or_default()
+    };
+    let start_copy = || {
+        world.host(3).start_agent_with(&[], false).unwrap();
+        world.until("the copy's agent has exited", || world.host(3).agent_pid().unwrap().is_none());
+    };
+
+    clone_to_spare_host(&world, original);
+    write_large_map(&world, original, "later").unwrap();
+
+    // From here on, every write needs the original's acknowledgement.
+    world.host(others[1]).kill(KillMode::Silent).unwrap();
+    world.until("two voters accept writes", || {
+        write_large_map(&world, witness, "two").is_ok() || has_map(&world, witness, "two")
+    });
+
+    let agent = world.host(original).agent_pid().unwrap();
+    let before = member();
+    start_copy();
+
+    let log = world.agent_log(3);
+    assert!(log.contains(&format!("an outdated copy of node {name}, which is running on {name} (")), "{log}");
+    assert!(!log.contains("mesh is listening"), "the copy never acted as the node: {log}");
+
+    world.until("the conflict is recorded", || {
+        let events = world.run(witness, &["skein", "events", "-A"]);
+        events.contains("CopyRefused") && events.contains("host4 (10.77.0.14)")
+    });
+    write_large_map(&world, witness, "after").unwrap();
+    assert_eq!(world.host(original).agent_pid().unwrap(), agent);
+    assert_eq!((&member()["id"], &member()["address"]), (&before["id"], &before["address"]));
+
+    // The copy does not slip in while the original is down.
+    world.host(others[1]).boot().unwrap();
+    world.host(others[1]).start_agent().unwrap();
+    world.host(original).kill(KillMode::Silent).unwrap();
+    start_copy();
+    assert!(!world.agent_log(3).contains("mesh is listening"));
+
+    // It replaces the original only on request, and then not with its outdated store.
+    assert!(log.contains("delete /var/lib/skein/member/doubled"), "{log}");
+    world.run(3, &["rm", "/var/lib/skein/member/doubled"]);
+    world.host(3).start_agent().unwrap();
+
+    world.until("the copy has the name, under a new identity", || {
+        let member = member();
+        member["address"] == "10.77.0.14:7443" && member["id"] != before["id"] && has_map(&world, 3, "after")
+    });
+}
+
+#[test]
+fn cloned_disk_stops_both_nodes() {
+    let world = with_spare_host("doubled");
     let original = world.follower();
     let name = world.host(original).name().to_owned();
     world.host(original).kill(KillMode::Silent).unwrap();
-    copy_tree(&world.host(original).data_path().join("member"), &world.host(3).data_path().join("member"));
-    copy_tree(&store_path(&world, original), &store_path(&world, 3));
-    world.host(original).boot().unwrap();
+    clone_to_spare_host(&world, original);
 
+    // The clone has run as the node once, so nothing proves that it has not voted.
+    world.testbed.partition(&[&["host1", "host2", "host3"], &["host4"]]).unwrap();
+    world.host(3).start_agent().unwrap();
+    world.until("the clone runs", || world.agent_log(3).contains("HTTPS server is listening"));
+    world.host(3).kill(KillMode::Silent).unwrap();
+    world.testbed.heal().unwrap();
+
+    for index in [original, 3] {
+        world.host(index).boot().unwrap();
+    }
     for index in [original, 3] {
         world.host(index).start_agent().unwrap();
     }
@@ -438,6 +518,16 @@ fn cloned_disk_stops_both_nodes() {
 
     world.until("the other nodes accept writes", || {
         write_large_map(&world, 0, "after").is_ok() || has_map(&world, 0, "after")
+    });
+
+    let witness = (0..3).find(|index| *index != original).unwrap();
+    let remedy = format!("join again with '--name {name}'");
+    assert!(text.contains(&remedy), "{text}");
+
+    world.until("the cluster has recorded the conflict, and gives the same advice", || {
+        let events = try_sh(&world, witness, "skein events -A").1;
+        let diagnosis = try_sh(&world, witness, &format!("skein why node/{name}")).1;
+        events.contains("DuplicateIdentity") && diagnosis.contains(&remedy)
     });
 
     // Follows the remedy that the error names.

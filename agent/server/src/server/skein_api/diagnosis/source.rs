@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use agent_cluster::store::object_cache::Key;
 use agent_cluster::store::{self, read_unversioned};
+use agent_members::members::duplicate_members;
 use agent_network::network::networks::{NetworkChoice, Networks};
 use agent_network::network::policies::verdicts::Verdicts;
 use agent_objects::access::{Attributes, Caller};
@@ -88,6 +89,10 @@ impl Source for StoreSource<'_> {
         let summaries = current.values().map(|(_, summary)| summary.clone()).collect();
         SUMMARIES.lock().entry(namespace.into()).or_default().insert(prefix, Arc::new(current));
         summaries
+    }
+
+    fn duplicates(&self, node: &Object) -> Option<String> {
+        duplicate_members::recorded_in_store(self.view, node.name())
     }
 
     fn listeners(&self, pod: &Object) -> Option<Vec<SocketAddr>> {

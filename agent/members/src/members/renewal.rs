@@ -22,8 +22,10 @@ use tracing::{info, warn};
 
 use crate::members::leader_requests;
 
-/// The longest sleep, within which a clock that jumps forward is noticed.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
+/// How often a sleep checks whether the time has been corrected, and the smallest correction that ends it.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const MIN_CORRECTION_MS: u64 = 30_000;
 /// The delay after a failed renewal. It doubles while renewed certificates are immediately due again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
@@ -31,14 +33,19 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 pub async fn run(keyring: KeyAccess, credential: Credential) {
     // A node without a battery-backed clock may not have the correct time yet, and would sign invalid
     // certificates.
+    let offset_ms = agreed_offset_ms();
     if validity(&credential).is_some_and(|(from, _)| clock::agreed().as_second() < from) {
-        tokio::time::sleep(MAX_SLEEP).await;
+        sleep_unless_corrected(MAX_SLEEP, offset_ms).await;
     }
 
     let mut backoff = RETRY_DELAY;
     let mut changes = keyring.cluster.store.subscribe().key(api::api_address::KEY).key(KEYRING_KEY);
     let mut signed_setting = setting(&keyring.cluster.store.startup_view().await);
     loop {
+        // Read first, so that a correction during a renewal is noticed too.
+        let offset_ms = agreed_offset_ms();
+        let sleep = |duration| sleep_unless_corrected(duration, offset_ms);
+
         let wanted_setting = setting(&changes.view());
         let wanted_trust = Trust::stored(&keyring.cluster.store.view());
         let is_as_wanted = || {
@@ -50,8 +57,9 @@ pub async fn run(keyring: KeyAccess, credential: Credential) {
         let wait = if is_current { renewal_due_in(&keyring.cluster, &credential) } else { Duration::ZERO };
         if !wait.is_zero() {
             backoff = RETRY_DELAY;
-            if let Ok(Err(_)) = tokio::time::timeout(wait.min(MAX_SLEEP), changes.changed()).await {
-                return;
+            tokio::select! {
+                () = sleep(wait.min(MAX_SLEEP)) => {}
+                changed = changes.changed() => if changed.is_err() { return },
             }
             continue;
         }
@@ -66,7 +74,7 @@ pub async fn run(keyring: KeyAccess, credential: Credential) {
                 warn!(
                     "the leader's clock differs from this node's, so the new certificate is already due for renewal: synchronize the clocks"
                 );
-                tokio::time::sleep(backoff).await;
+                sleep(backoff).await;
                 backoff = MAX_SLEEP.min(2 * backoff);
             }
             Ok(()) => {
@@ -79,6 +87,22 @@ pub async fn run(keyring: KeyAccess, credential: Credential) {
             }
         }
     }
+}
+
+/// The agreed time minus the monotonic time. It jumps when a clock is set, and when the clocks have been compared.
+fn agreed_offset_ms() -> i64 {
+    clock::agreed().as_millisecond().saturating_sub_unsigned(clock::millis())
+}
+
+/// Ends early once the time by which the certificate was judged, and perhaps signed, turns out to be wrong.
+async fn sleep_unless_corrected(duration: Duration, offset_ms: i64) {
+    let corrected = async {
+        while agreed_offset_ms().abs_diff(offset_ms) < MIN_CORRECTION_MS {
+            tokio::time::sleep(CLOCK_CHECK_INTERVAL).await;
+        }
+    };
+
+    let _ = tokio::time::timeout(duration, corrected).await;
 }
 
 fn renewal_due_in(cluster: &Cluster, credential: &Credential) -> Duration {

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use agent_cluster::clock;
+use agent_cluster::identity::pki;
 use serde_json::{Value, json};
 
 use crate::support::cases::{cases, run_in_order};
@@ -51,7 +53,7 @@ fn job_status(world: &World, name: &str) -> Value {
 
 fn is_current(time: &Value) -> bool {
     let time = time.as_str().and_then(|time| time.parse::<jiff::Timestamp>().ok());
-    time.is_some_and(|time| agent_cluster::clock::wall().duration_since(time).abs().as_secs() < 3_600)
+    time.is_some_and(|time| clock::wall().duration_since(time).abs().as_secs() < 3_600)
 }
 
 #[test]
@@ -109,7 +111,7 @@ fn recovery_from_undetectable_clock_errors() {
 
 fn recovers_from_a_voter_in_1970(world: &World) {
     // This offset puts the clock at the Unix epoch.
-    set_clock(world, 0, -agent_cluster::clock::wall().as_second());
+    set_clock(world, 0, -clock::wall().as_second());
     world.until("the voter is not ready", || readiness(world, 0, "").ends_with("503"));
     assert!(readiness(world, 0, "").contains("a date before this release was built"));
     assert_eq!(readiness(world, 1, ""), "ok 200", "the observer's clock is correct");
@@ -175,4 +177,32 @@ fn recovers_from_all_clocks_being_ahead(world: &World) {
     });
     assert!(last_run().is_null() || is_current(&last_run()));
     world.until("the older kubeconfig works again", || is_accepted(world, 0, "before"));
+}
+
+#[test]
+fn certificate_from_a_wrong_clock_is_replaced_once_the_clocks_are_compared() {
+    const RIGHT_S: i64 = 400 * 86_400;
+    const BEHIND_S: i64 = 100 * 86_400;
+
+    let world = &with_adjustable_clocks(3, "clock-certificate");
+    let is_valid_at = |index: usize, offset_s: i64| {
+        let pem = fs::read_to_string(world.host(index).data_path().join("member/node.crt")).unwrap();
+        let (from, until) = pki::validity(&pki::certificate_der(&pem).unwrap()).unwrap();
+        (from..until).contains(&(clock::wall().as_second() + offset_s))
+    };
+
+    for index in 0..3 {
+        set_clock(world, index, BEHIND_S);
+    }
+    world.until("all have renewed by the wrong time", || (0..3).all(|index| is_valid_at(index, BEHIND_S)));
+
+    // The second node learns the time only by comparing the clocks.
+    for index in [0, 2] {
+        set_clock(world, index, RIGHT_S);
+    }
+    let corrected = clock::monotonic();
+
+    world.until("all have renewed by the right time", || (0..3).all(|index| is_valid_at(index, RIGHT_S)));
+    let delay = clock::monotonic() - corrected;
+    assert!(delay.as_secs() < 45, "a node waited for its check after a minute: {delay:?}");
 }

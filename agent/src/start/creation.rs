@@ -10,6 +10,7 @@ use agent_cluster::config::Config;
 use agent_cluster::identity::pki::{self, Authority};
 use agent_cluster::identity::roster::{Member, id_of_key};
 use agent_cluster::identity::{self, Identity, roster};
+use agent_cluster::keyring::data_keys::BACKUP_SETTINGS_KEY;
 use agent_cluster::keyring::seal::SealKey;
 use agent_cluster::keyring::{self, Ring, Secrets, signing};
 use agent_cluster::mesh::wire::JoinRequest;
@@ -33,6 +34,10 @@ use tracing::{Instrument, debug_span, info};
 use super::host_network::{self, Origin};
 use super::wiring::start;
 use super::{RunError, SetupResponse, base_response, node_name, restore};
+
+const OLD_PASSWORD_WARNING: &str = "the restore brings back the backup password of that time. If you have run \
+    'skein node rm --stolen' or 'skein cluster rotate --compromised' since, the thief knows it: move to a new \
+    repository with 'skein backup configure' before the next backup";
 
 /// The identity and keys of a new cluster's first member.
 struct NewCluster {
@@ -216,6 +221,12 @@ pub(super) async fn restore_cluster(
         warnings.push(format!(
             "the cluster encrypts pod traffic, but {why}. Until then, pods here cannot reach other nodes; or run 'skein cluster encryption off'"
         ));
+    }
+
+    // The record of a theft is only in later states, so the backup cannot tell whether this applies.
+    if matches!(keys, KeySource::Repository(_)) || backup.view().get(BACKUP_SETTINGS_KEY.as_bytes()).is_some()
+    {
+        warnings.push(OLD_PASSWORD_WARNING.into());
     }
 
     let mut new_cluster = generate_cluster(config, name, backup.network())?;

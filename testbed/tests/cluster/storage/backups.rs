@@ -304,13 +304,14 @@ fn cluster_restores_from_a_scheduled_backup() {
         1,
         "there is no backup \"1\"",
     );
-    expect_exit(
+    let output = expect_exit(
         &world,
         1,
         &format!("skein backup restore {REPOSITORY_FLAGS}"),
         0,
         "default/data-db-0   host3",
     );
+    assert!(output.contains("brings back the backup password of that time"), "{output}");
     assert_eq!(world.get(1, "secret", "key")["data"]["k"], "aHVudGVyMg==");
 
     // While the volume cannot be restored, its pod waits.

@@ -5,7 +5,8 @@ use api::kinds::Kind;
 use api::{Object, defaults, keys};
 use raft_store::sim_disk::MemDisk;
 use raft_store::{
-    ClusterId, Command, Config, Input, Millis, NodeId, Op, ProposalId, Replica, SessionId, Transaction, View,
+    ClusterId, Command, Config, Input, Millis, NodeId, Op, ProposalId, Replica, SessionId, Supported,
+    Transaction, Version, View,
 };
 use serde_json::{Value, json};
 
@@ -33,7 +34,14 @@ pub struct Bed {
 
 impl Bed {
     fn with_entries(entries: &[(String, Vec<u8>)]) -> Bed {
-        let config = Config { segment_bytes: 1 << 20, ..Config::new(NodeId(1), ClusterId([1; 16]), 1) };
+        Bed::at_version(Supported::OURS.newest, entries)
+    }
+
+    /// A cluster of an earlier release that holds these keys.
+    pub fn at_version(newest: Version, entries: &[(String, Vec<u8>)]) -> Bed {
+        let supported = Supported { newest, ..Supported::OURS };
+        let config =
+            Config { segment_bytes: 1 << 20, supported, ..Config::new(NodeId(1), ClusterId([1; 16]), 1) };
         let mut replica = Replica::create_first(MemDisk::new(), config).unwrap();
         replica.advance(Millis(1)).unwrap();
 

@@ -122,6 +122,9 @@ pub async fn handle(
     let is_unknown_endpoint =
         matches!(&target, Ok(Route::Skein(route)) if Endpoint::parse(request.method(), route).is_none());
 
+    let credential = Connection::credential_of(&request).filter(|_| user.is_some());
+    let expiry_warning = credential.and_then(|credential| credential.warning(&server.cluster.store));
+
     let reply = match admit(&server, user, &info, target, &mut request, &mut entry).await {
         Ok((caller, target)) => {
             let reply = dispatch(&server, &caller, target, request).await;
@@ -154,7 +157,7 @@ pub async fn handle(
     entry.code = Some(response.status().as_u16());
     record_metrics(&verb, &resource, response.status(), agent_cluster::clock::monotonic() - start_time);
 
-    response
+    http::with_warnings(response, expiry_warning.as_slice())
 }
 
 fn record_metrics(verb: &str, resource: &str, status: StatusCode, duration: std::time::Duration) {
@@ -180,7 +183,8 @@ async fn admit(
     let permissions = info.permissions(route.as_ref().ok());
     require_permissions(server, &user, &permissions, entry).await?;
 
-    if let Some(permission) = permissions.first()
+    let unrestricted_action = permissions::unrestricted_action(request.method(), route.as_ref().ok());
+    if let Some(permission) = permissions.first().or(unrestricted_action.as_ref())
         && audit::is_notable(permission)
         && !entry.is_status_poll()
     {
@@ -206,10 +210,16 @@ async fn identify(
     let connection_user = authentication::authenticate(connection_user);
     let is_unconfirmed =
         request.extensions().get().is_some_and(|connection: &Connection| connection.is_unconfirmed);
+    let credential = Connection::credential_of(request);
     let headers = request.headers_mut();
     let mut user = match tokens::authenticate(&server.tokens, &server.oidc, connection_user, headers).await {
         Err(ApiError::Unauthorized) if is_unconfirmed => {
             return Err(ApiError::Unavailable(listen::UNCONFIRMED_MESSAGE.into()));
+        }
+        Err(ApiError::Unauthorized) => {
+            return Err(credential
+                .and_then(|credential| credential.expiry_error())
+                .unwrap_or(ApiError::Unauthorized));
         }
         user => user?.with_group(AUTHENTICATED),
     };

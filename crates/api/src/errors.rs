@@ -21,15 +21,18 @@ pub enum Reason {
     UnknownRoute,
     /// The node has been removed from the cluster.
     NodeRemoved,
+    /// The client's certificate has expired.
+    CredentialExpired,
 }
 
 impl Reason {
-    const ALL: [Reason; 5] = [
+    const ALL: [Reason; 6] = [
         Reason::MissingPermission,
         Reason::PodSecurity,
         Reason::FieldManagerConflict,
         Reason::UnknownRoute,
         Reason::NodeRemoved,
+        Reason::CredentialExpired,
     ];
 
     pub fn name(self) -> &'static str {
@@ -39,6 +42,7 @@ impl Reason {
             Reason::FieldManagerConflict => "FieldManagerConflict",
             Reason::UnknownRoute => "UnknownRoute",
             Reason::NodeRemoved => "NodeRemoved",
+            Reason::CredentialExpired => "CredentialExpired",
         }
     }
 
@@ -111,6 +115,8 @@ pub enum ApiError {
     BadRequest(String),
     #[error("Unauthorized")]
     Unauthorized,
+    #[error("Unauthorized: the credential {id} expired at {time}")]
+    CredentialExpired { id: String, time: jiff::Timestamp },
     #[error("{0}")]
     Forbidden(String),
     /// Authorization or admission rejected the request. `name` is empty for a collection, and `resource` for a URL.
@@ -184,7 +190,7 @@ impl ApiError {
             ApiError::Conflict { .. } | ApiError::FieldConflict { .. } => (409, "Conflict"),
             ApiError::Invalid { .. } => (422, "Invalid"),
             ApiError::BadRequest(_) => (400, "BadRequest"),
-            ApiError::Unauthorized => (401, "Unauthorized"),
+            ApiError::Unauthorized | ApiError::CredentialExpired { .. } => (401, "Unauthorized"),
             ApiError::Forbidden(_) | ApiError::Denied { .. } | ApiError::DeniedFor { .. } => {
                 (403, "Forbidden")
             }
@@ -207,6 +213,7 @@ impl ApiError {
         match self {
             ApiError::DeniedFor { reason, .. } => Some(*reason),
             ApiError::FieldConflict { .. } => Some(Reason::FieldManagerConflict),
+            ApiError::CredentialExpired { .. } => Some(Reason::CredentialExpired),
             ApiError::NoSuchPath => Some(Reason::UnknownRoute),
             _ => None,
         }

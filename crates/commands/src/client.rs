@@ -2,6 +2,7 @@
 //!
 //! Turns failures into error messages. It does not depend on any command.
 
+pub mod expiry_warning;
 pub mod kubeconfig;
 mod local_reads;
 mod plugin;
@@ -198,6 +199,10 @@ impl Client {
                 "{message}: the cluster does not accept the credential from the plugin of the {}; sign in again, or ask an administrator to find the reason with a TokenReview (see \"Signing in\" in the manual)",
                 remote.context.title
             ),
+            (Transport::Remote(remote), 401) if reason == Some(Reason::CredentialExpired) => format!(
+                "{message}; ask an administrator for a new kubeconfig to replace the {}",
+                remote.context.title
+            ),
             (Transport::Remote(remote), 401) => format!(
                 "{message}: the credential in the {} is invalid, expired or revoked; ask an administrator for a new kubeconfig",
                 remote.context.title
@@ -220,6 +225,8 @@ impl Client {
             Transport::Remote(remote) => Box::pin(remote.send(request)).await?,
             Transport::Unusable(reason) => return Err(ClientError::Unreachable(reason.clone())),
         };
+
+        expiry_warning::print_once(response.headers());
 
         let code = response.status().as_u16();
         if code < 400 {
@@ -309,7 +316,7 @@ impl Client {
         };
         let response = self.send_with_retries(make_request).await?;
         let warnings = response.headers().get_all("warning").iter().filter_map(|value| value.to_str().ok());
-        let warnings = warnings.map(warning_text).collect();
+        let warnings = warnings.map(warning_text).filter(|text| !expiry_warning::matches(text)).collect();
 
         Ok(ApiResponse { value: read_json(response.into_body()).await?, warnings })
     }

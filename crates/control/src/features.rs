@@ -111,6 +111,8 @@ pub const NOTIFICATIONS: Version = Version(6);
 pub const RELEASE_0_4: Version = Version(7);
 /// Nodes report that they cannot start pods. An older agent would never withdraw the report.
 pub const START_CHECKS: Version = RELEASE_0_4;
+/// A credential's record notes its use before it expires, and its renewal.
+pub const CREDENTIAL_RENEWAL: Version = RELEASE_0_4;
 
 #[cfg(test)]
 mod tests {

@@ -212,6 +212,15 @@ repeat_account() {
     skein delete "serviceaccount/$name" "rolebinding/$name"
 }
 
+repeat_credential() {
+    skein user add "$name" --no-password
+    skein kubeconfig --user "$name" --ttl 1h --renewable-for 2h >"$directory/kubeconfig"
+
+    eventually prints 'not due' skein --kubeconfig "$directory/kubeconfig" credential renew
+    skein credential revoke --user "$name"
+    skein user rm "$name"
+}
+
 repeat_invalid_requests() {
     prints NotFound api "/api/v1/namespaces/$name/pods/$name"
     prints 404 api "/apis/$name/v1/$name"

@@ -1,6 +1,7 @@
 //! Credentials, access control, secrets, and the limits that confine tenants.
 
 pub mod exhaustion;
+pub mod expiry;
 pub mod keyring;
 pub mod rbac;
 pub mod remote_builds;

@@ -5,6 +5,8 @@
 //! version 5, which has no record. These can only be revoked together.
 
 pub mod adoption;
+pub mod expiry;
+pub mod renewal;
 
 use std::time::Duration;
 
@@ -66,6 +68,10 @@ impl Record {
         }
 
         read_json(entry)
+    }
+
+    pub fn get(view: &View, id: &str) -> Option<Record> {
+        Record::of(view.get(key(id).as_bytes())?)
     }
 
     fn has_user(&self, view: &View) -> bool {
@@ -176,7 +182,7 @@ impl Certificate {
             return accepts_legacy(view).then_some(user);
         }
 
-        let record = Record::of(view.get(key(self.id()).as_bytes())?)?;
+        let record = Record::get(view, self.id())?;
         let is_another_certificate = record.fingerprint.as_ref().is_some_and(|own| *own != self.fingerprint);
         if is_another_certificate || record.info.user != user.name || !record.has_user(view) {
             return None;
@@ -214,14 +220,14 @@ mod tests {
     use super::*;
     use agent_cluster::testing::view;
 
-    fn record(id: &str, user_uid: &str, expires: i64) -> Record {
+    pub(super) fn record(id: &str, user_uid: &str, expires: i64) -> Record {
         let user = "ann".into();
         let groups = vec!["staff".into()];
         let info = CredentialInfo { id: id.into(), user, groups, created: 50, expires, ..Default::default() };
         Record { info, user_uid: user_uid.into(), fingerprint: None }
     }
 
-    fn record_entry_of(record: &Record) -> (String, Vec<u8>) {
+    pub(super) fn record_entry_of(record: &Record) -> (String, Vec<u8>) {
         (key(&record.info.id), json!(record).to_string().into())
     }
 

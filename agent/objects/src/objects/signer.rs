@@ -128,6 +128,7 @@ fn issue(
         issued_by: format!("csr/{}", request.name()),
         created: now.as_second(),
         expires: now.as_second() + grant.certificate.lifetime_s,
+        ..CredentialInfo::default()
     };
 
     Ok(Record::plan_requested(info, fingerprint, &objects.store.view()))

@@ -13,6 +13,7 @@ pub enum AlertName {
     NodeUnfit,
     BackupFailed,
     VolumeDegraded,
+    CredentialExpiring,
     CertificateExpiring,
     RolloutFailed,
     /// Sent on request, and never stored.

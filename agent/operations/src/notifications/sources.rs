@@ -1,4 +1,4 @@
-//! Finds the cluster's problems in nodes, replicated volumes, backups, TLS Secrets and Deployments.
+//! Finds the cluster's problems in nodes, replicated volumes, backups, credentials, TLS Secrets and Deployments.
 //!
 //! It keeps a summary of each object, and reads only those that have changed. It never reads a pod.
 
@@ -10,13 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use agent_cluster::identity::pki;
 use agent_cluster::store::object_cache::{Key, ObjectCache};
 use agent_cluster::store::{PrefixChanges, Subscription};
+use agent_objects::access::credentials::{self, expiry};
 use agent_objects::objects::sealed::Cipher;
 use agent_storage::backups::settings::{HISTORY_KEY, History, SETTINGS, Settings};
 use api::annotations::ROLLED_BACK;
 use api::fitness::{self, Cause};
 use api::replication::{Record, Status};
-use api::skein_v1::BackupResult;
-use api::typed::{ConditionStatus, Deployment, Node, PersistentVolume, Secret};
+use api::skein_v1::{BackupResult, CredentialInfo};
+use api::typed::{ConditionStatus, Deployment, Node, PersistentVolume, Secret, User};
 use api::{Object, duration, keys};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -78,6 +79,9 @@ pub struct Sources {
     /// The start and end of each readable certificate's validity, in Unix seconds.
     validities: BTreeMap<Key, (i64, i64)>,
     backups: PrefixChanges,
+    /// Those that are in use near their expiry.
+    credentials: Vec<CredentialInfo>,
+    credential_changes: PrefixChanges,
 }
 
 impl Sources {
@@ -90,13 +94,18 @@ impl Sources {
             unread_secrets: BTreeSet::new(),
             validities: BTreeMap::new(),
             backups: PrefixChanges::watching([SETTINGS, HISTORY_KEY]),
+            credentials: Vec::new(),
+            credential_changes: PrefixChanges::watching([
+                credentials::PREFIX,
+                &keys::prefix(User::KIND, None),
+            ]),
         }
     }
 
     /// Adds all that the sources read.
     pub fn subscribe(subscription: Subscription) -> Subscription {
-        let kinds = [Node::KIND, PersistentVolume::KIND, Deployment::KIND, Secret::KIND];
-        subscription.kinds(&kinds).key(SETTINGS).key(HISTORY_KEY)
+        let kinds = [Node::KIND, PersistentVolume::KIND, Deployment::KIND, Secret::KIND, User::KIND];
+        subscription.kinds(&kinds).key(SETTINGS).key(HISTORY_KEY).prefix(credentials::PREFIX)
     }
 
     /// Returns whether the observations may have changed.
@@ -105,6 +114,11 @@ impl Sources {
         self.nodes.advance_to(view, |_, _, _| has_changed = true);
         self.volumes.advance_to(view, |_, _, _| has_changed = true);
         self.deployments.advance_to(view, |_, _, _| has_changed = true);
+
+        if self.credential_changes.poll_changed(view) {
+            has_changed = true;
+            self.credentials = expiry::unrenewed(view);
+        }
 
         self.secrets.advance_to(view, |key, _, secret| {
             has_changed = true;
@@ -143,6 +157,7 @@ impl Sources {
         observations.extend(self.nodes.values().flat_map(observe_node));
         observations.extend(self.volumes.values().filter_map(|volume| self.observe_volume(volume)));
         observations.extend(observe_backups(view, now));
+        observations.extend(self.credentials.iter().filter_map(|info| observe_credential(info, now)));
 
         for (key, secret) in self.secrets.entries() {
             if let Some(validity) = self.validities.get(key) {
@@ -278,6 +293,14 @@ fn observe_backups(view: &View, now: Timestamp) -> Option<Entry> {
     let id = AlertId { name: AlertName::BackupFailed, subject: "cluster/backups".into() };
 
     Some(entry(id, reason, &summary, Observation::Problem))
+}
+
+fn observe_credential(info: &CredentialInfo, now: Timestamp) -> Option<Entry> {
+    let report = expiry::report(info, now.as_second())?;
+    let id = AlertId { name: AlertName::CredentialExpiring, subject: format!("credential/{}", info.id) };
+    let reason = if report.expired { "Expired" } else { "Expiring" };
+
+    Some(entry(id, reason, &format!("The {}.", report.note), Observation::Problem))
 }
 
 fn validity_of(secret: &Object) -> Option<(i64, i64)> {

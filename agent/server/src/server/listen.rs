@@ -33,7 +33,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tracing::{debug, info, warn};
 
-use super::certificates::{CertificateUser, Certificates};
+use super::certificates::{CertificateUser, Certificates, Presented};
 use super::http::HttpResponse;
 use super::{ApiServer, User, request_span, serve_store_stream};
 use closable::Closable;
@@ -140,6 +140,8 @@ pub struct Connection {
     pub peer: Option<IpAddr>,
     /// Whether the client presented a certificate, valid or not.
     pub has_certificate: bool,
+    /// The certificate that authenticated the connection, or an expired one. This alone authenticates nobody.
+    pub credential: Option<Arc<Presented>>,
     /// The subject of a certificate from the cluster's CA that has no live record.
     pub rejected_subject: Option<Arc<User>>,
     /// Its record may only be newer than the state of this node, which has no leader.
@@ -148,6 +150,10 @@ pub struct Connection {
 }
 
 impl Connection {
+    pub fn credential_of<B>(request: &Request<B>) -> Option<Arc<Presented>> {
+        request.extensions().get::<Connection>()?.credential.clone()
+    }
+
     /// Lifts the limits on connections without a certificate, which would cut off a token's watches.
     pub fn mark_authenticated(&self) {
         self.on_authenticated.notify_one();
@@ -275,6 +281,8 @@ pub fn serve_https(
                                 identity.is_none() && options.credential_store.leader().is_none();
                         }
 
+                        session.connection.credential = presented(&stream, &certificates, identity.as_ref());
+
                         let slot = slot.or_else(|| slots.try_acquire_owned().ok());
                         if identity.is_none() && slot.is_none() {
                             return debug!(%peer, "too many unauthenticated connections");
@@ -338,6 +346,15 @@ fn enable_keep_alive(stream: &TcpStream) {
 fn authenticate_peer<S>(stream: &TlsStream<S>, certificates: &Certificates) -> Option<CertificateUser> {
     let chain = stream.get_ref().1.peer_certificates()?;
     certificates.authenticate(chain, clock::agreed())
+}
+
+fn presented<S>(
+    stream: &TlsStream<S>,
+    certificates: &Certificates,
+    identity: Option<&CertificateUser>,
+) -> Option<Arc<Presented>> {
+    let expired = || certificates.expired(stream.get_ref().1.peer_certificates()?, clock::agreed());
+    identity.map(CertificateUser::presented).or_else(expired).map(Arc::new)
 }
 
 /// Returns when a connection must end, with all its watches and streams, because its certificate is no longer valid.

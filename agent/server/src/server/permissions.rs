@@ -30,6 +30,14 @@ pub fn credential_group(group: &str) -> Attributes<'_> {
     Attributes::resource("impersonate", "", "groups").named("", group)
 }
 
+/// What the audit log calls a request that changes something although it requires no permission.
+pub fn unrestricted_action(method: &Method, route: Option<&Route>) -> Option<Attributes<'static>> {
+    let Some(Route::Skein(route)) = route else { return None };
+    let is_renewal = Endpoint::parse(method, route) == Some(Endpoint::RenewCredential);
+
+    is_renewal.then(|| Attributes::resource("create", SKEIN_GROUP, "credentials/renewal"))
+}
+
 /// Adds what a route needs if its result tells whether pods and workloads use something. An empty namespace is all.
 fn with_workload_lists<'a>(permissions: &[Attributes<'a>], namespace: &'a str) -> Vec<Attributes<'a>> {
     let lists = USER_KINDS.map(|kind| Attributes::kind("list", kind).named(namespace, ""));
@@ -280,6 +288,8 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
                 core("impersonate", "users", "", user),
             ];
         }
+        // The credential's record decides, as its issuer has set it.
+        Endpoint::RenewCredential => return Vec::new(),
         Endpoint::ListCredentials => skein("list", "credentials"),
         Endpoint::RevokeCredential(id) => skein("delete", "credentials").named("", id),
         Endpoint::AddUser => skein("create", "users"),

@@ -220,6 +220,7 @@ async fn dispatch(
         Endpoint::CreateUserCredential(user) => {
             credentials::create(server, caller, Some(user), request).await
         }
+        Endpoint::RenewCredential => credentials::renew(server, caller, request).await,
         Endpoint::ListCredentials => credentials::list(objects, request.uri().query()).await,
         Endpoint::RevokeCredential(id) => credentials::revoke(objects, id).await,
         Endpoint::AddUser => users::add(objects, request).await,

@@ -51,6 +51,9 @@ pub struct ClusterStatus<Images> {
     /// The replicated volumes that are not healthy. Absent if there is none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unhealthy_volumes: Vec<super::UnhealthyVolume>,
+    /// The credentials in use that expire soon or have just expired, earliest first. Absent if there is none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub expiring_credentials: Vec<super::ExpiringCredential>,
 }
 
 /// Response of `GET api-address` and `PUT api-address`.

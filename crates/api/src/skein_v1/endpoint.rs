@@ -150,6 +150,7 @@ endpoints! {
     Kubeconfig = GET ["kubeconfig"];
     CreateAdminCredential = POST ["credentials"];
     CreateUserCredential(user) = POST ["users", user, "credentials"];
+    RenewCredential = POST ["credential-renewals"];
     ListCredentials = GET ["credentials"];
     RevokeCredential(id) = DELETE ["credentials", id];
     AddUser = POST ["users"];

@@ -46,6 +46,10 @@ pub struct RegistryInfo {
 pub const LEGACY_CREDENTIALS: &str = "legacy";
 /// The name of a kubeconfig's cluster extension that holds [`KubeconfigNodes`].
 pub const KUBECONFIG_EXTENSION: &str = "skein.dev/nodes";
+/// The start of the `Warning` that every response has while the client's credential is about to expire.
+pub const EXPIRY_WARNING_PREFIX: &str = "your credential ";
+/// A field of the response to a [`NewCredential`] that is renewable. Agents that ignore the request omit it.
+pub const RENEWABLE_UNTIL_FIELD: &str = "renewableUntil";
 
 /// The URLs of the nodes other than a kubeconfig's `server`.
 #[derive(Default, Serialize, Deserialize)]
@@ -62,6 +66,9 @@ pub struct NewCredential {
     pub groups: Vec<String>,
     /// One year if absent.
     pub ttl_seconds: Option<u64>,
+    /// For how long its holder may keep it valid by renewals. It cannot be renewed if absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub renewable_seconds: Option<u64>,
 }
 
 /// An issued client certificate. Times are in Unix seconds.
@@ -74,6 +81,46 @@ pub struct CredentialInfo {
     pub issued_by: String,
     pub created: i64,
     pub expires: i64,
+    /// The latest expiry that a renewal can have. Absent unless it can be renewed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renewable_until: Option<i64>,
+    /// The ID of the issued credential from which renewals have led to this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<String>,
+    /// The ID of its renewal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renewed_as: Option<String>,
+    /// Whether it was used after its warnings had begun.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub used_near_expiry: bool,
+}
+
+/// A credential in use that needs a replacement.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExpiringCredential {
+    pub id: String,
+    pub expired: bool,
+    /// Whose it is, when it expires, and what to do.
+    pub note: String,
+}
+
+/// Response of `POST credential-renewals`, which renews the certificate of the connection.
+#[derive(Serialize, Deserialize)]
+pub struct RenewedCredential {
+    pub info: CredentialInfo,
+    /// PEM.
+    pub certificate: String,
+    /// PEM.
+    pub key: String,
+}
+
+/// Response of `DELETE credentials/ID`.
+#[derive(Serialize, Deserialize)]
+pub struct RevokedCredential {
+    pub id: String,
+    /// The credentials that were revoked with it, because renewals connect them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub related: Vec<String>,
 }
 
 /// Response of `GET credentials`.

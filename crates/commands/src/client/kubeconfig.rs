@@ -42,6 +42,9 @@ pub struct Context {
     pub paths: Vec<PathBuf>,
     /// The files with private keys and tokens that those refer to, for any user.
     pub key_files: Vec<PathBuf>,
+    /// The name of its entry in `users`, and the file that has it.
+    pub user: String,
+    pub user_path: PathBuf,
     /// Names the context and its file, for messages.
     pub title: String,
     /// `HOST:PORT` of the kubeconfig's server, then of the other nodes.
@@ -168,6 +171,8 @@ pub fn load(paths: &[PathBuf], context: Option<&str>) -> Result<Context, String>
         name: name.into(),
         paths: paths.into(),
         key_files: files().flat_map(key_files).collect(),
+        user: context.text("user").unwrap_or("").into(),
+        user_path: user.path.into(),
         servers: servers(cluster).map_err(context_error)?,
         server_name: server_name
             .try_into()

@@ -506,6 +506,10 @@ fn print_notes(status: &ClusterStatus) {
         println!("Note:      {note}");
     }
 
+    for credential in &status.expiring_credentials {
+        println!("Note:      {}", output::one_line(&credential.note));
+    }
+
     for note in status.backups.iter().flat_map(|backups| &backups.notes) {
         println!("Note:      {note}");
     }

@@ -175,6 +175,7 @@ impl PartialLine {
         let mut target = Target::from_arg_matches(&matches).ok()?;
         target.complete(&matches);
 
+        client::expiry_warning::silence();
         let client = target.client().ok()?;
         let typed_namespace = values("namespace")
             .first()

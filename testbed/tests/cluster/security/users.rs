@@ -363,7 +363,8 @@ fn revocation_and_expiry_end_open_streams(world: &World) {
     let short_lived_account = Account::issue(world, 2, "--ttl 6s");
     let watch_output = short_lived_account.start("skein get nodes --watch").wait(PROMPT_TIMEOUT).unwrap();
     assert!(
-        !watch_output.timed_out && watch_output.stderr.contains(REJECTION_MESSAGE),
+        !watch_output.timed_out
+            && watch_output.stderr.contains(&format!("{} expired at", short_lived_account.id())),
         "{}",
         watch_output.stderr
     );

@@ -1,4 +1,4 @@
-//! API handlers that issue kubeconfigs, and list and revoke their credentials (`agent_objects::access::credentials`).
+//! API handlers that issue kubeconfigs, and list, renew and revoke their credentials (`agent_objects::access::credentials`).
 
 use agent_cluster::clock;
 use agent_cluster::cluster::Cluster;
@@ -7,13 +7,17 @@ use agent_cluster::identity::roster::{self, Member};
 use agent_cluster::keyring::signing::ADMIN;
 use agent_cluster::keyring::trust::Trust;
 use agent_cluster::mesh::wire;
+use agent_cluster::store::{Attempts, TransactError};
 use agent_members::members::leader_requests;
+use agent_objects::access::credentials::expiry::Lifetime;
+use agent_objects::access::credentials::renewal::{self, Renewal};
 use agent_objects::access::credentials::{self, MAX_GROUPS, MAX_NAME_BYTES, Record};
 use agent_objects::access::{Caller, MASTERS};
 use agent_objects::objects::{Freshness, Objects, write_error};
 use api::errors::ApiError;
 use api::skein_v1::{
     CredentialInfo, CredentialList, KUBECONFIG_EXTENSION, KubeconfigNodes, LEGACY_CREDENTIALS, NewCredential,
+    RENEWABLE_UNTIL_FIELD, RenewedCredential, RevokedCredential,
 };
 use base64::Engine;
 use control::features;
@@ -24,8 +28,10 @@ use serde_json::{Value, json};
 
 use super::read_json;
 use crate::server::http::{self, Reply};
+use crate::server::listen::Connection;
 use crate::server::{ApiServer, permissions};
 
+const RESOURCE: &str = "credentials.skein.dev";
 const YEAR_S: u64 = 365 * 86_400;
 const MAX_LIFETIME_S: u64 = 10 * YEAR_S;
 /// The most nodes that a kubeconfig lists besides its server.
@@ -73,7 +79,9 @@ pub async fn create(
     issue(server, caller, user, credential).await
 }
 
-fn validate(user: Option<&str>, NewCredential { groups, ttl_seconds }: &NewCredential) -> Result<(), String> {
+fn validate(user: Option<&str>, credential: &NewCredential) -> Result<(), String> {
+    let NewCredential { groups, ttl_seconds, renewable_seconds } = credential;
+    let lifetime_s = ttl_seconds.unwrap_or(YEAR_S);
     let is_invalid = |group: &&String| {
         !(1..=MAX_NAME_BYTES).contains(&group.len())
             || group.contains(char::is_control)
@@ -88,6 +96,9 @@ fn validate(user: Option<&str>, NewCredential { groups, ttl_seconds }: &NewCrede
         _ if ttl_seconds.is_some_and(|ttl| !(1..=MAX_LIFETIME_S).contains(&ttl)) => {
             Err("the lifetime must be between 1 second and 3650 days".into())
         }
+        _ if renewable_seconds.is_some_and(|seconds| seconds <= lifetime_s || seconds > MAX_LIFETIME_S) => {
+            Err("--renewable-for must be longer than the lifetime, which is 365 days without --ttl, and at most 3650 days".into())
+        }
         _ if groups.len() > MAX_GROUPS => Err(format!("a credential can have at most {MAX_GROUPS} groups")),
         _ => groups.iter().find(is_invalid).map_or(Ok(()), |group| {
             Err(format!("a user cannot be in the group {group:?}: choose another name"))
@@ -97,6 +108,13 @@ fn validate(user: Option<&str>, NewCredential { groups, ttl_seconds }: &NewCrede
 
 async fn issue(server: &ApiServer, caller: &Caller, user: Option<&str>, credential: NewCredential) -> Reply {
     let view = upgraded_view(&server.objects).await?;
+    if credential.renewable_seconds.is_some() && view.version() < features::CREDENTIAL_RENEWAL {
+        return Err(ApiError::BadRequest(format!(
+            "renewable credentials need cluster version {}: upgrade the nodes that 'skein cluster status' lists",
+            features::CREDENTIAL_RENEWAL
+        )));
+    }
+
     let (name, user_uid, groups) = match user {
         None => (ADMIN, String::new(), vec![MASTERS.into()]),
         Some(name) => {
@@ -111,29 +129,99 @@ async fn issue(server: &ApiServer, caller: &Caller, user: Option<&str>, credenti
     };
 
     let lifetime_s = credential.ttl_seconds.unwrap_or(YEAR_S);
-    let request = wire::Request::SignCredential { user: name.into(), lifetime_s };
-    let signed_credential =
-        leader_requests::sign(&server.keyring, request).await.map_err(ApiError::Unavailable)?;
-    let to_error = |error: pki::PkiError| ApiError::Internal(error.to_string());
-    let der = pki::certificate_der(&signed_credential.certificate).map_err(to_error)?;
-    let (not_before, expires) = pki::validity(&der).map_err(to_error)?;
-
-    let fingerprint = pki::fingerprint(&der);
+    let Signed { credential: signed_credential, fingerprint, lifetime } =
+        sign(server, name, lifetime_s).await?;
+    let renewable_until =
+        credential.renewable_seconds.map(|seconds| lifetime.created.saturating_add_unsigned(seconds));
     let info = CredentialInfo {
         id: credentials::id_of(&fingerprint).into(),
         user: name.into(),
         groups,
         issued_by: caller.user.name.clone(),
-        created: not_before + pki::BACKDATED_S,
-        expires,
+        created: lifetime.created,
+        expires: lifetime.expires,
+        renewable_until,
+        ..CredentialInfo::default()
     };
-
-    let audit_details = json!({"id": info.id, "groups": info.groups, "expires": expires});
-    caller.notes().annotations.insert("skein.dev/credential".into(), audit_details.to_string());
+    audit(caller, &info);
 
     let plan = Record { info, user_uid, fingerprint: Some(fingerprint) }.plan_write(&view);
     server.cluster.store.transact(plan.build(), None).await.map_err(write_error)?;
-    Ok(http::json(200, &kubeconfig(&server.cluster, &view, name, &signed_credential)))
+
+    let mut config = kubeconfig(&server.cluster, &view, name, &signed_credential);
+    if let Some(until) = renewable_until {
+        config[RENEWABLE_UNTIL_FIELD] = json!(until);
+    }
+
+    Ok(http::json(200, &config))
+}
+
+/// Renews the certificate of the connection, whichever user the request impersonates.
+pub async fn renew(server: &ApiServer, caller: &Caller, request: Request<Incoming>) -> Reply {
+    let Some(presented) = Connection::credential_of(&request) else {
+        return Err(ApiError::BadRequest(
+            "only a client certificate can be renewed: use the kubeconfig that has it".into(),
+        ));
+    };
+
+    let mut attempts = Attempts::default();
+    while attempts.next().await.is_some() {
+        let view = server.objects.view(Freshness::Linearizable).await?;
+        let renewal = Renewal::of(&view, &presented.id, clock::agreed().as_second())
+            .map_err(|refusal| ApiError::Forbidden(refusal.to_string()))?;
+
+        let signed = sign(server, renewal.user(), renewal.lifetime_s.unsigned_abs()).await?;
+        let record = renewal.record(signed.fingerprint, signed.lifetime);
+        audit(caller, &record.info);
+
+        match server.cluster.store.transact(renewal.plan(&view, &record).build(), None).await {
+            Ok(_) => {
+                let renewed = RenewedCredential {
+                    info: record.info,
+                    certificate: signed.credential.certificate.clone(),
+                    key: signed.credential.key.clone(),
+                };
+                return http::reply(200, &renewed);
+            }
+            Err(TransactError::CompareFailed { .. }) => {}
+            Err(error) => return Err(write_error(error)),
+        }
+    }
+
+    Err(conflict(&presented.id))
+}
+
+/// A new certificate, which has no record yet.
+struct Signed {
+    credential: Credential,
+    fingerprint: String,
+    lifetime: Lifetime,
+}
+
+async fn sign(server: &ApiServer, user: &str, lifetime_s: u64) -> Result<Signed, ApiError> {
+    let request = wire::Request::SignCredential { user: user.into(), lifetime_s };
+    let credential = leader_requests::sign(&server.keyring, request).await.map_err(ApiError::Unavailable)?;
+
+    let to_error = |error: pki::PkiError| ApiError::Internal(error.to_string());
+    let der = pki::certificate_der(&credential.certificate).map_err(to_error)?;
+    let (not_before, expires) = pki::validity(&der).map_err(to_error)?;
+
+    let lifetime = Lifetime { created: not_before + pki::BACKDATED_S, expires };
+    Ok(Signed { credential, fingerprint: pki::fingerprint(&der), lifetime })
+}
+
+fn audit(caller: &Caller, info: &CredentialInfo) {
+    let mut details = json!({"id": info.id, "groups": info.groups, "expires": info.expires});
+    if let Some(until) = info.renewable_until {
+        details[RENEWABLE_UNTIL_FIELD] = json!(until);
+    }
+
+    caller.notes().annotations.insert("skein.dev/credential".into(), details.to_string());
+}
+
+fn conflict(id: &str) -> ApiError {
+    let why = "it keeps changing; try again".into();
+    ApiError::Conflict { resource: RESOURCE.into(), name: id.into(), why }
 }
 
 fn encode(text: &str) -> String {
@@ -183,12 +271,31 @@ pub async fn list(objects: &Objects, query: Option<&str>) -> Reply {
     http::reply(200, &CredentialList { items, accepts_legacy: credentials::accepts_legacy(&view) })
 }
 
+/// Also revokes the credentials that renewals connect it with.
 pub async fn revoke(objects: &Objects, id: &str) -> Reply {
-    let view = upgraded_view(objects).await?;
-    if id != LEGACY_CREDENTIALS && view.get(credentials::key(id).as_bytes()).is_none() {
-        return Err(ApiError::NotFound { resource: "credentials.skein.dev".into(), name: id.into() });
+    if id == LEGACY_CREDENTIALS {
+        upgraded_view(objects).await?;
+        credentials::revoke(&objects.store, id).await.map_err(write_error)?;
+        return http::reply(200, &RevokedCredential { id: id.into(), related: Vec::new() });
     }
 
-    credentials::revoke(&objects.store, id).await.map_err(write_error)?;
-    Ok(http::json(200, &json!({"id": id})))
+    let mut attempts = Attempts::default();
+    while attempts.next().await.is_some() {
+        let view = upgraded_view(objects).await?;
+        let mut chain = renewal::chain(&view, id);
+        if chain.is_empty() {
+            return Err(ApiError::NotFound { resource: RESOURCE.into(), name: id.into() });
+        }
+
+        match objects.store.transact(renewal::plan_revocation(&view, &chain).build(), None).await {
+            Ok(_) => {
+                chain.retain(|other| other != id);
+                return http::reply(200, &RevokedCredential { id: id.into(), related: chain });
+            }
+            Err(TransactError::CompareFailed { .. }) => {}
+            Err(error) => return Err(write_error(error)),
+        }
+    }
+
+    Err(conflict(id))
 }

@@ -12,6 +12,7 @@ use agent_disks::images::copies::report;
 use agent_members::members::lifecycle::Lifecycle;
 use agent_members::members::{eviction_pause, removal, versions, voters};
 use agent_members::recovery::{self, survey};
+use agent_objects::access::credentials::expiry;
 use agent_objects::objects::replicated;
 use api::errors::ApiError;
 use api::keys;
@@ -105,6 +106,7 @@ pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
             .or_else(|| voters::advice::advice(&view, &alive_nodes, leader.is_some())),
     };
 
+    let now = agent_cluster::clock::agreed();
     let (applied_index, term) = view.applied();
     let voters_pinned = voters::pinned_count(&view);
     let recoveries = view.prefix(recovery::RECOVERY_AUDIT_PREFIX.as_bytes(), None);
@@ -144,8 +146,12 @@ pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         recoveries: recoveries.filter_map(read_json).collect(),
         backups: agent_storage::backups::health(&view),
         api_address: Some(super::api_address::status(&view)).filter(|api| *api != Default::default()),
-        access_control: agent_objects::access::activation::status(&view, agent_cluster::clock::agreed()),
+        access_control: agent_objects::access::activation::status(&view, now),
         unhealthy_volumes: replicated::list(&view).iter().filter_map(ReplicatedVolume::unhealthy).collect(),
+        expiring_credentials: expiry::unrenewed(&view)
+            .iter()
+            .filter_map(|info| expiry::report(info, now.as_second()))
+            .collect(),
     };
 
     http::reply(200, &status)

@@ -109,6 +109,8 @@ async fn cluster(nodes: &[Node]) -> (Remote, Log) {
         name: String::new(),
         paths: Vec::new(),
         key_files: Vec::new(),
+        user: String::new(),
+        user_path: Default::default(),
         title: "test".into(),
         servers,
         server_name: pki::SERVER_NAME.try_into().unwrap(),

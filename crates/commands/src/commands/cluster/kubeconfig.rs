@@ -5,7 +5,7 @@
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
 use std::path::Path;
 
-use api::skein_v1::{Endpoint, NewCredential};
+use api::skein_v1::{Endpoint, NewCredential, RENEWABLE_UNTIL_FIELD};
 use clap::Args;
 use serde_json::{Value, json};
 
@@ -33,8 +33,11 @@ pub struct Kubeconfig {
     /// Lifetime of the credential, such as 8h or 30d [default: 365d].
     #[arg(long, value_name = "DURATION", value_parser = durations::lifetime)]
     ttl: Option<u64>,
+    /// Let the holder renew the credential, until this long after now, such as 1095d [default: not renewable].
+    #[arg(long, value_name = "DURATION", value_parser = durations::lifetime)]
+    renewable_for: Option<u64>,
     /// Issue no credential, and sign in with the cluster's OpenID Connect provider instead. Name its issuer if there are several.
-    #[arg(long, value_name = "ISSUER", num_args = 0..=1, default_missing_value = "", conflicts_with_all = ["user", "ttl"])]
+    #[arg(long, value_name = "ISSUER", num_args = 0..=1, default_missing_value = "", conflicts_with_all = ["user", "ttl", "renewable_for"])]
     oidc: Option<String>,
     /// Namespace that commands use by default in this context.
     #[arg(long, value_name = "NAMESPACE", value_parser = namespace)]
@@ -98,12 +101,26 @@ impl Kubeconfig {
                 return Err(CommandError::Failed(reason.into()));
             }
             // Older agents have only this route.
-            None if self.ttl.is_none() => return Ok(client.get(&Endpoint::Kubeconfig.path()).await?),
+            None if self.ttl.is_none() && self.renewable_for.is_none() => {
+                return Ok(client.get(&Endpoint::Kubeconfig.path()).await?);
+            }
             None => Endpoint::CreateAdminCredential,
         };
 
-        let request = NewCredential { groups: self.group.clone(), ttl_seconds: self.ttl };
-        client.post(&endpoint.path(), &request).await.map_err(credentials::explain_old_agent)
+        let request = NewCredential {
+            groups: self.group.clone(),
+            ttl_seconds: self.ttl,
+            renewable_seconds: self.renewable_for,
+        };
+        let mut config: Value =
+            client.post(&endpoint.path(), &request).await.map_err(credentials::explain_old_agent)?;
+
+        let renewable_until = config.as_object_mut().and_then(|fields| fields.remove(RENEWABLE_UNTIL_FIELD));
+        if self.renewable_for.is_some() && renewable_until.is_none() {
+            return Err(credentials::too_old_to_renew());
+        }
+
+        Ok(config)
     }
 }
 

@@ -33,7 +33,7 @@ pub fn start_failure(node: &Object) -> Option<&str> {
 pub enum Cause {
     /// Its store has no space for new log entries.
     StoreFull,
-    /// It has stopped applying the log.
+    /// It has stopped storing the log.
     StoreStalled,
     /// Its packet rules cannot be changed.
     RulesNotApplied,
@@ -82,10 +82,10 @@ impl Cause {
     pub fn message(self) -> &'static str {
         match self {
             Cause::StoreFull => {
-                "its store's disk is full, so it receives no changes. Free up space in its data directory"
+                "its store's disk is full, so it stores no changes. Free up space in its data directory"
             }
             Cause::StoreStalled => {
-                "it has stopped applying changes. Check its disk, and 'journalctl -u skein' on the node"
+                "it has stopped storing changes. Check its disk, and 'journalctl -u skein' on the node"
             }
             Cause::RulesNotApplied => {
                 "its packet rules cannot be changed. See the node's NetworkUnavailable condition"
@@ -97,8 +97,8 @@ impl Cause {
         }
     }
 
-    /// Whether the node's copy of the cluster state is out of date. Such a node sees neither the verdict nor anything that is
-    /// decided after it.
+    /// Whether the node's stored copy of the cluster state is out of date. Such a node may see neither the verdict nor
+    /// anything that is decided after it.
     pub fn is_stale(self) -> bool {
         matches!(self, Cause::StoreFull | Cause::StoreStalled)
     }

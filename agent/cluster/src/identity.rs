@@ -330,6 +330,11 @@ pub fn create_private_directory(path: &Path) -> Result<(), IdentityError> {
     created.map_err(|cause| IdentityError::File { path: path.to_path_buf(), cause })
 }
 
+/// Writes a file of the runtime directory, with mode 0600. It is not synced, because no boot keeps it.
+pub fn write_runtime_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(path)?.write_all(bytes)
+}
+
 /// Replaces a file atomically and durably, with mode 0600.
 pub fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), IdentityError> {
     write_chunks_durably(path, std::iter::once(bytes))

@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 
 use tracing::warn;
 
+use crate::identity;
+
 const FILE_NAME: &str = "store-is-durable";
 
 pub struct DurableMarker {
@@ -31,7 +33,7 @@ impl DurableMarker {
     /// A failure only delays the next start.
     pub(super) fn set(&mut self) {
         if !std::mem::replace(&mut self.is_set, true)
-            && let Err(error) = fs::write(&self.path, "")
+            && let Err(error) = identity::write_runtime_file(&self.path, b"")
         {
             warn!(path = %self.path.display(), %error, "cannot create the file: the next start waits for a quorum");
         }

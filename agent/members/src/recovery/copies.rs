@@ -72,7 +72,7 @@ impl Starts {
     }
 
     fn write(&self, config: &Config, id: u64) -> Result<(), Box<dyn std::error::Error>> {
-        fs::write(own_start_path(config), id.to_string())?;
+        identity::write_runtime_file(&own_start_path(config), id.to_string().as_bytes())?;
         Ok(identity::write_durably(&history_path(&config.data), &serde_json::to_vec(self)?)?)
     }
 
@@ -127,13 +127,13 @@ pub async fn check(config: &Config, identity: &Identity) -> Result<(), String> {
 }
 
 fn evidence(config: &Config, identity: &Identity) -> Option<u64> {
-    let own_start = fs::read_to_string(own_start_path(config)).ok().and_then(|text| text.parse().ok());
-    let last_start = Starts::read(&config.data).evidence(identity::last_boot(&config.data), own_start)?;
-
     // The request would not leave this machine. This is the case at an ordinary boot, which thus never waits.
     if address::local_addresses().contains(&identity.member.address.ip()) {
         return None;
     }
+
+    let own_start = fs::read_to_string(own_start_path(config)).ok().and_then(|text| text.parse().ok());
+    let last_start = Starts::read(&config.data).evidence(identity::last_boot(&config.data), own_start)?;
 
     let stores = Stores::in_data_dir(&config.data);
     let has_lost_data = rebuild::marked_untrusted(&stores).is_some_and(|why| why != OUTDATED_STORE);

@@ -254,6 +254,7 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
         Err("derived JSON of a proven member that opens the keyring"),
     ),
     ("agent/cluster/src/keyring/keeper.rs", 1, Err("this machine's own file")),
+    ("agent/members/src/recovery/copies.rs", 1, Err("this machine's own file")),
     ("agent/cores/src/membership.rs", 2, Ok("gossip-packet")),
     ("crates/portable/src/codec.rs", 1, Ok("mesh-request")),
     (

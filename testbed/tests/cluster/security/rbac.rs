@@ -141,6 +141,8 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
 
             match last {
                 "registry" => add(&path, is_get, Needs::Login),
+                // It renews only the caller's own certificate.
+                "credential-renewals" => add(&path, is_post, Needs::Login),
                 "own-images" | "own-repositories" => add(&path, is_get, Needs::Login),
                 _ if path.contains("/own-repositories/") => add(&path, method == "PUT", Needs::Login),
                 _ if path.contains("/usable-images/") => {

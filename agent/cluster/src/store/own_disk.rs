@@ -48,6 +48,13 @@ impl Store {
         self.0.disk_full.borrow().then_some(OwnDiskFault::Full)
     }
 
+    /// Returns once the disk is known to hang, at once if it already is.
+    pub async fn until_disk_hangs(&self) {
+        if self.0.disk_hangs.clone().wait_for(|hangs| *hangs).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+
     /// The error message for a failed linearizable read, if a disk explains it.
     pub fn disk_read_error(&self) -> Option<String> {
         // With full disks, even a newly elected leader cannot start its epoch.

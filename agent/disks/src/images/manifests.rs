@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use agent_cluster::clock;
 use agent_cluster::mesh::wire::{Request, Response};
 use agent_cluster::store::object_cache::Key;
+use agent_cluster::store::own_disk::OwnDiskFault;
 use agent_cluster::store::{Attempts, TransactError, TransactionBuilder};
 use agent_objects::objects::Freshness;
 use api::reference::OWN_REGISTRY;
@@ -264,14 +265,33 @@ impl Images {
         });
 
         let Some((digest, size)) = digest_and_size else { return Ok(None) };
-        if !self.store.has(&digest) && !self.fetch_from_any_node(&digest, size).await {
-            return Err(DistributionError::Unavailable(format!("no reachable node has {digest}")));
-        }
+        self.fetch_to_serve(&digest, size).await?;
 
         let store = self.store.clone();
         let result =
             clock::blocking(move || store.document(&digest)).await.map_err(|error| unavailable(&error))?;
         result.map(|bytes| Some((digest, bytes))).map_err(|error| unavailable(&error))
+    }
+
+    /// Makes sure that this node has a blob that a client has requested. Storing it would hang with the disk, so
+    /// the client is then told to use another node.
+    pub async fn fetch_to_serve(&self, digest: &Digest, size: u64) -> Result<(), DistributionError> {
+        if self.store.has(digest) {
+            return Ok(());
+        }
+
+        let problem = tokio::select! {
+            biased;
+            () = self.cluster.store.until_disk_hangs() => OwnDiskFault::Hangs.to_string(),
+            is_fetched = self.fetch_from_any_node(digest, size) => {
+                if is_fetched {
+                    return Ok(());
+                }
+                format!("no reachable node has {digest}")
+            }
+        };
+
+        Err(DistributionError::Unavailable(problem))
     }
 
     /// Records a name, and keeps its previous image by digest if nothing else references it. Deletes the

@@ -4,6 +4,8 @@ use std::fs;
 
 use testbed::KillMode;
 
+use crate::support::registry_client::Client;
+use crate::support::shell::sh;
 use crate::support::workloads::{first_beat_elsewhere, heartbeat_workload, last_beat};
 use crate::support::world::World;
 
@@ -94,4 +96,13 @@ fn leader_with_a_stalled_disk_yields() {
     world.until("it is unfit", || world.run(old_leader, &["skein", "get", "nodes"]).contains("StoreStalled"));
 
     assert!(world.host(old_leader).run(["skein", "doctor"]).unwrap().stdout.contains(cause));
+
+    // It knows a new tag, but would hang in storing the image.
+    world.load_image(follower);
+    sh(&world, follower, "echo secret | skein user add jane --password-stdin");
+    world.run(follower, &["skein", "tag", "small:1", "registry.skein:5000/jane/app:1"]);
+
+    let response = Client::new(&world, old_leader, "jane:secret").get("/v2/jane/app/manifests/1");
+    assert_eq!(response.status, 503);
+    assert!(response.json().to_string().contains(cause), "{}", response.json());
 }

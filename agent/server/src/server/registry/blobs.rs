@@ -158,9 +158,7 @@ impl RegistryRequest<'_> {
             }
             empty_response(StatusCode::OK)
         } else {
-            if !images.fetch_from_any_node(digest, size).await {
-                return Err(DistributionError::Unavailable(format!("no reachable node has {digest}")));
-            }
+            images.fetch_to_serve(digest, size).await?;
 
             let file = images
                 .store

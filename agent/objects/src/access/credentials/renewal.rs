@@ -20,7 +20,7 @@ use super::{Record, key, records};
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error(
-        "this credential cannot be renewed: ask an administrator for a new kubeconfig, which is renewable if issued with --renewable-for"
+        "this credential cannot be renewed, because it was issued without --renewable-for or has reached that limit: ask an administrator for a new kubeconfig"
     )]
     NotRenewable,
     #[error("this credential is not due for renewal: try again from {0} on")]

@@ -97,7 +97,8 @@ fn validate(user: Option<&str>, credential: &NewCredential) -> Result<(), String
             Err("the lifetime must be between 1 second and 3650 days".into())
         }
         _ if renewable_seconds.is_some_and(|seconds| seconds <= lifetime_s || seconds > MAX_LIFETIME_S) => {
-            Err("--renewable-for must be longer than the lifetime, which is 365 days without --ttl, and at most 3650 days".into())
+            Err("--renewable-for must be longer than --ttl (365 days by default), and at most 3650 days"
+                .into())
         }
         _ if groups.len() > MAX_GROUPS => Err(format!("a credential can have at most {MAX_GROUPS} groups")),
         _ => groups.iter().find(is_invalid).map_or(Ok(()), |group| {

@@ -315,7 +315,7 @@ fn docker_handler(state: SharedPhase) -> Handler {
         let is_copy = request.method() == Method::PUT && request.uri().path().ends_with("/archive");
         let response = docker_api::handle(server, sessions.clone(), user, request);
         if !is_copy {
-            return Box::pin(response);
+            return response;
         }
 
         // A response is dropped, possibly before its first poll, if the client leaves after its last byte. A task is not.

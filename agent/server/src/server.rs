@@ -94,11 +94,18 @@ pub struct ApiServer {
 }
 
 /// Handles one request. `user` is that of the connection.
-pub async fn handle(
+///
+/// This crate's entry points are neither generic nor `async`: either kind would be compiled again in the calling
+/// crate, which a release optimizes for size.
+pub fn handle(
     server: Arc<ApiServer>,
     user: Option<User>,
-    mut request: Request<Incoming>,
-) -> HttpResponse {
+    request: Request<Incoming>,
+) -> listen::PendingResponse {
+    Box::pin(respond(server, user, request))
+}
+
+async fn respond(server: Arc<ApiServer>, user: Option<User>, mut request: Request<Incoming>) -> HttpResponse {
     let path = request.uri().path().trim_end_matches('/').to_string();
     if let "/healthz" | "/livez" | "/readyz" = path.strip_suffix("/ping").unwrap_or(&path) {
         return readiness::handle(&server.cluster, &server.lifecycle, &path, request.uri().query()).await;

@@ -319,8 +319,7 @@ fn serve_clients(
 
     let store_stream_server = server.clone();
     let server = server.clone();
-    let handler: Handler =
-        Arc::new(move |user, request| Box::pin(server::handle(server.clone(), user, request)));
+    let handler: Handler = Arc::new(move |user, request| server::handle(server.clone(), user, request));
     let options = ListenerOptions::for_api(handler, store_stream_server);
     listen::serve_https(listener, credential, options)?;
 

@@ -203,7 +203,16 @@ async fn read_json(request: Request<Incoming>) -> Outcome<Value> {
 }
 
 /// Handles one request. Without a server, the error says why there is none.
-pub async fn handle(
+pub fn handle(
+    server: Result<Arc<ApiServer>, ApiError>,
+    sessions: Arc<Sessions>,
+    user: Option<User>,
+    request: Request<Incoming>,
+) -> super::listen::PendingResponse {
+    Box::pin(handle_request(server, sessions, user, request))
+}
+
+async fn handle_request(
     server: Result<Arc<ApiServer>, ApiError>,
     sessions: Arc<Sessions>,
     user: Option<User>,

@@ -45,7 +45,7 @@ pub fn start(server: Arc<ApiServer>) -> watch::Receiver<Option<u16>> {
             Arc::new(move |user, request| Box::pin(handle(handler_server.clone(), user, request)));
         let options = ListenerOptions::for_kubelet(handler, server.cluster.store.clone());
 
-        match listen::serve_https(listener, &server.credential, options) {
+        match listen::serve_https(listener.into(), &server.credential, options) {
             Ok(()) => {
                 sender.send_replace(Some(port));
             }

@@ -211,7 +211,7 @@ impl Tls {
 
 /// Serves HTTPS and store streams until the process ends.
 pub fn serve_https(
-    listener: impl Into<Sockets>,
+    listener: Sockets,
     credential: &Credential,
     options: ListenerOptions,
 ) -> Result<(), ListenError> {
@@ -219,7 +219,6 @@ pub fn serve_https(
     let with_store = options.store_server.is_some();
     let mut tls = Tls::new(&credential, with_store)?;
 
-    let listener: Sockets = listener.into();
     info!(address = listener.local_addr().ok().map(tracing::field::display), "HTTPS server is listening");
 
     let slots = Arc::new(Semaphore::new(options.max_unauthenticated));

@@ -26,6 +26,7 @@ use agent_members::recovery::{Recovery, consistency};
 use agent_network::network::{FabricHandle, draining};
 use agent_objects::access::tokens::issue;
 use agent_pods::builds::commit;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quinn::{RecvStream, SendStream};
 use raft_store::{Command, Input, NodeId, Op, Outcome, Transaction};
@@ -56,7 +57,11 @@ pub struct PeerServer {
 }
 
 /// Dispatches incoming messages until the mesh closes.
-pub async fn dispatch(peers: Arc<PeerServer>, mut incoming: mpsc::Receiver<Incoming>) {
+pub fn dispatch(peers: Arc<PeerServer>, incoming: mpsc::Receiver<Incoming>) -> BoxFuture<'static, ()> {
+    Box::pin(dispatch_all(peers, incoming))
+}
+
+async fn dispatch_all(peers: Arc<PeerServer>, mut incoming: mpsc::Receiver<Incoming>) {
     while let Some(incoming) = incoming.recv().await {
         match incoming {
             Incoming::Raft { from, bytes } => peers.cluster.store.send_input(Input::Message { from, bytes }),

@@ -17,6 +17,7 @@ use agent_objects::access::Attributes;
 use agent_objects::objects::Freshness;
 use api::errors::ApiError;
 use api::skein_v1::{Endpoint, PATH_PREFIX};
+use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper::header::{
@@ -65,7 +66,11 @@ struct RegistryRequest<'a> {
 }
 
 /// Listens as soon as the port is free, until the process ends.
-pub async fn run(registry: Arc<Registry>, credential: Credential) {
+pub fn run(registry: Arc<Registry>, credential: Credential) -> BoxFuture<'static, ()> {
+    Box::pin(listen_when_free(registry, credential))
+}
+
+async fn listen_when_free(registry: Arc<Registry>, credential: Credential) {
     let config = &registry.images.cluster.config;
     let mut has_warned = false;
     let listener = loop {

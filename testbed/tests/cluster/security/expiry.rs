@@ -81,7 +81,7 @@ fn new_credential_neither_warns_nor_renews(world: &World) {
     assert!(!expect_success(world, 0, &as_user("ann", "auth whoami")).contains("Warning"));
     expect_exit(world, 0, &as_user("ann", "credential renew"), 1, "not due for renewal");
 
-    expect_exit(world, 0, "skein kubeconfig --renewable-for 30d", 1, "longer than the lifetime");
+    expect_exit(world, 0, "skein kubeconfig --renewable-for 30d", 1, "longer than --ttl");
     expect_exit(world, 0, "skein credential renew", 1, "--kubeconfig");
 }
 

@@ -4,6 +4,7 @@ use std::fs;
 
 use testbed::KillMode;
 
+use crate::support::images::image_with;
 use crate::support::registry_client::Client;
 use crate::support::shell::sh;
 use crate::support::workloads::{first_beat_elsewhere, heartbeat_workload, last_beat};
@@ -98,9 +99,10 @@ fn leader_with_a_stalled_disk_yields() {
     assert!(world.host(old_leader).run(["skein", "doctor"]).unwrap().stdout.contains(cause));
 
     // It knows a new tag, but would hang in storing the image.
-    world.load_image(follower);
+    fs::write(world.host(follower).srv_path().join("new.tar"), image_with("new", b"", "new:1")).unwrap();
+    world.run(follower, &["skein", "image", "load", "/srv/new.tar"]);
     sh(&world, follower, "echo secret | skein user add jane --password-stdin");
-    world.run(follower, &["skein", "tag", "small:1", "registry.skein:5000/jane/app:1"]);
+    world.run(follower, &["skein", "tag", "new:1", "registry.skein:5000/jane/app:1"]);
 
     let response = Client::new(&world, old_leader, "jane:secret").get("/v2/jane/app/manifests/1");
     assert_eq!(response.status, 503);

@@ -148,7 +148,7 @@ fn refusal_message(name: &str, original: &str, marker: &Path) -> String {
     format!(
         "this machine's disk is an outdated copy of node {name}, which is running on {original} and needs no \
          repair. To use this machine as another node, run 'skein node reset' here and join under a new name. To \
-         let it replace {name}, with the older data in its volumes, switch the other machine off for good and \
+         let it replace {name}, with the older data in its volumes, power off the other machine permanently and \
          delete {}",
         marker.display()
     )

@@ -1,4 +1,4 @@
-//! The image of a node's test pod, which is written anew for each test and depends on no registry or other node.
+//! The image of a node's test pod, which is recreated for each test and depends on no registry or other node.
 //!
 //! Its only file is empty and executable. The runtime therefore takes every step of a start on any CPU architecture, and the
 //! process then exits at once.

@@ -1,4 +1,4 @@
-//! Decides who is told that a credential is about to expire: its holder in every response, and the administrators
+//! Decides who is warned that a credential is about to expire: its holder in every response, and the administrators
 //! if it is still in use.
 //!
 //! Use is stored once in a credential's life, when it is first seen during the notice period. So requests cause no

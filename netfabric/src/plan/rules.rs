@@ -165,8 +165,11 @@ impl<'a> DesiredTable<'a> {
         let add: Vec<Element> = self.elements.difference(&self.present_elements).cloned().collect();
         let slots: BTreeSet<(Frontend, u16)> = self.elements.iter().filter_map(slot_key).collect();
         let obsolete = self.present_elements.difference(&self.elements).cloned();
+
+        // The first slot is the fallback, so it would keep receiving connections until the second transaction.
+        let is_surplus = |(frontend, slot)| slot > 0 && !slots.contains(&(frontend, slot));
         let (surplus, remove): (Vec<Element>, Vec<Element>) =
-            obsolete.partition(|element| slot_key(element).is_some_and(|key| !slots.contains(&key)));
+            obsolete.partition(|element| slot_key(element).is_some_and(is_surplus));
 
         Changes {
             update: Transaction { put_chains, remove, add, ..Transaction::default() },

@@ -458,6 +458,11 @@ proptest! {
                 if let Element::EndpointCount(frontend, count) = element {
                     prop_assert!((0..*count).all(|slot| slots.contains(&(*frontend, slot))), "{element:?}");
                 }
+
+                // The first slot is the fallback.
+                if let Element::Empty(frontend) = element {
+                    prop_assert!(!slots.contains(&(*frontend, 0)), "{element:?}");
+                }
             }
         }
     }

@@ -210,22 +210,19 @@ pub fn random_slot_chain(count: u16) -> Chain {
     regular_chain(&draw_chain_name(count), vec![rule])
 }
 
-/// The chain that translates a connection to the endpoint in this slot of its frontend, or else in the first
-/// slot. The fallback is needed because a packet can be delayed after its slot is selected, for example on a
-/// preempted virtual CPU, until that slot has been deleted.
+/// The chain that translates a connection to the endpoint in this slot of its frontend.
 pub fn slot_translation_chain(slot: u16) -> Chain {
-    let rules = std::iter::once(slot).chain((slot > 0).then_some(0)).flat_map(|slot| {
-        // A key cannot hold a constant, but a masked field can be one. The packet's mark is neither used nor changed.
-        let key =
-            format!("meta l4proto . th dport . (meta mark & 0x0 | {:#x})", u32::from(slot) << SLOT_SHIFT);
+    regular_chain(&slot_chain_name(slot), slot_translations(slot))
+}
 
-        [
-            format!("dnat ip to ip daddr . {key} map @vip_slots"),
-            format!("ip daddr @node_addresses dnat ip to {key} map @port_slots"),
-        ]
-    });
+fn slot_translations(slot: u16) -> Vec<String> {
+    // A key cannot hold a constant, but a masked field can be one. The packet's mark is neither used nor changed.
+    let key = format!("meta l4proto . th dport . (meta mark & 0x0 | {:#x})", u32::from(slot) << SLOT_SHIFT);
 
-    regular_chain(&slot_chain_name(slot), rules.collect())
+    vec![
+        format!("dnat ip to ip daddr . {key} map @vip_slots"),
+        format!("ip daddr @node_addresses dnat ip to {key} map @port_slots"),
+    ]
 }
 
 fn regular_chain(name: &str, rules: Vec<String>) -> Chain {
@@ -266,8 +263,16 @@ fn services(desired: &Desired) -> Vec<String> {
     dns.into_iter().chain(rules.map(String::from)).collect()
 }
 
+/// A connection that `services` leaves untranslated goes to the first slot of its frontend, if there is one.
+///
+/// A transaction is not atomic for a packet that is traversing the table: the packet keeps the old rules, but sees
+/// the new elements. These may lead it to a new chain, which is empty for it, or its slot may be gone. It then returns
+/// to the base chain.
 fn jump_services() -> Vec<String> {
-    vec!["meta l4proto { tcp, udp } jump services".to_owned()]
+    let mut rules = vec!["meta l4proto { tcp, udp } jump services".to_owned()];
+    rules.extend(slot_translations(0));
+
+    rules
 }
 
 /// Drops spoofed sources before connection tracking sees them.

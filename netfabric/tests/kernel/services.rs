@@ -224,18 +224,28 @@ async fn scaling_up_and_down_loses_no_connection() {
 }
 
 #[tokio::test]
-async fn deleted_slot_falls_back_to_the_first_endpoint() {
+async fn connection_that_races_with_a_change_reaches_the_first_endpoint() {
     let mut world = World::running(1, 2).await;
     let endpoints: Vec<_> = world.nodes[0].pods.iter().map(|pod| pod.address).collect();
     world.set_web_endpoints(&endpoints);
     world.reconcile_all().await;
     world.nodes[0].fabric = None;
 
-    let netns = &world.nodes[0].netns;
-    netns.sh(&format!("nft delete element inet skein vip_slots {{ {VIP} . tcp . 80 . 0x10000 }}"));
+    let node = &world.nodes[0];
+    let node_port = format!("{}:30080", node.underlay());
 
-    for _ in 0..40 {
-        assert!(netns.tcp_greeting(&vip()).unwrap().starts_with(&world.nodes[0].pods[0].uid));
+    // What a packet can see while a transaction commits: a deleted slot, and new chains without their rules.
+    let deleted_slot = format!(
+        "delete element inet skein vip_slots {{ {VIP} . tcp . 80 . 0x10000 }}; \
+         delete element inet skein port_slots {{ tcp . 30080 . 0x10000 }}"
+    );
+    for change in [&deleted_slot, "flush chain inet skein slot_1", "flush chain inet skein draw_2"] {
+        node.netns.sh(&format!("nft '{change}'"));
+
+        for _ in 0..20 {
+            assert!(node.netns.tcp_greeting(&vip()).expect(change).starts_with(&node.pods[0].uid));
+            assert!(world.outside.tcp_greeting(&node_port).expect(change).starts_with(&node.pods[0].uid));
+        }
     }
 }
 

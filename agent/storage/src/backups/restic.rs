@@ -3,6 +3,8 @@
 //! Secrets reach it through its environment. It runs under the host name `skein-CLUSTER`, which marks the
 //! repository's locks that belong to this cluster. Commands that only read take no lock.
 
+mod cache;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::ffi::OsStr;
 use std::io;
@@ -116,6 +118,9 @@ impl Restic {
         for path in [&directory, &temporary] {
             images::files::create_private_dir(path).map_err(file_error(path))?;
         }
+
+        let cache_directory = directory.join("cache");
+        let _ = agent_cluster::clock::blocking(move || cache::remove_old_snapshots(&cache_directory)).await;
 
         let write = |pem: &String| {
             let file = tempfile::NamedTempFile::new_in(&temporary)?;

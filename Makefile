@@ -129,7 +129,7 @@ chaos-store: ## Check the store's consistency while real agents are killed, paus
 	$(CHAOS) chaos-store --seconds $(SECONDS) --hosts $(HOSTS) $(if $(VOTERS),--voters $(VOTERS)) $(if $(SEED),--seed $(SEED))
 
 soak: ## Repeat all kinds of operations on three nodes, plot their resources, and check that none grows: HOURS=2 (needs root; PROFILE=dist tests the release binary)
-	@$(SETUP_CLUSTER) demo
+	@$(SETUP_CLUSTER) soak
 	$(CHAOS) soak $(if $(HOURS),--hours $(HOURS))
 
 fuzz: ## Fuzz every decoder on two cores: SECONDS=60 (in total) TARGET=… SEED=…

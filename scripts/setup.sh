@@ -7,6 +7,7 @@
 #
 #   demo            what the testbed's nodes and the demo need
 #   test            the same, the programs that tests run, kubectl and cargo-nextest
+#   soak            what the nodes need, skopeo and restic
 #   check           rustfmt, clippy and a C++ compiler
 #   lint            the same, cargo-deny, ShellCheck, ruff, mypy and the console's linters
 #   console         Chromium and Playwright, for the console's tests

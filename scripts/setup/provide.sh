@@ -29,7 +29,7 @@ fi
 
 for purpose in "$@"; do
     case $purpose in
-        demo | test | console | bench* | vm* | clients | parity*) provide_busybox ;;&
+        demo | soak | test | console | bench* | vm* | clients | parity*) provide_busybox ;;&
         test | vm | clients) provide_kubectl ;;&
         check | lint) require_linters ;;&
         lint | console) console_tools ;;&

@@ -3,7 +3,7 @@
 #
 # The caller sets `purposes`, `build` and `install`.
 
-PURPOSES=(demo test check lint console bench bench-api bench-compose bench-swarm bench-volumes bench-net package amd64 arm64 vm vm-arm64
+PURPOSES=(demo soak test check lint console bench bench-api bench-compose bench-swarm bench-volumes bench-net package amd64 arm64 vm vm-arm64
     vm-replicated clients parity parity-docker programs fuzz docs)
 OLDEST_NODE=18.18
 
@@ -138,6 +138,11 @@ needs_of_conda_forge() { need "micromamba, for programs from conda-forge" "" bui
 needs_of() {
     case $1 in
         demo) needs_of_nodes ;;
+        soak)
+            needs_of_nodes
+            need_program skopeo # pushes
+            need_program restic # backups
+            ;;
         test)
             needs_of_tests
             needs_of_kubectl

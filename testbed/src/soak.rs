@@ -19,12 +19,18 @@ use trend::{Sample, Verdict};
 const NODES: usize = 3;
 /// The most censuses of a run, whatever its duration.
 const MAX_SAMPLES: u32 = 240;
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(240);
+/// A rare failure should not cost the hours of a run, so the run continues and fails at its end.
+const MAX_FAILED_ROUNDS: usize = 10;
 
 #[derive(Debug, clap::Args)]
 pub struct SoakArgs {
     /// Duration, such as 0.25. Memory and other resources with a retention period are checked only from 2 hours on.
     #[arg(long = "hours", value_name = "HOURS", default_value = "2", value_parser = parse_hours)]
     duration: Duration,
+    /// Operations per hour, if the machine is fast enough. What is retained for a period is flat only at a steady rate.
+    #[arg(long, value_name = "COUNT", default_value = "26000", value_parser = clap::value_parser!(u32).range(1000..))]
+    rate: u32,
     /// Directory for the hosts' data and logs, and for the plots [default: .cache/soak].
     #[arg(long)]
     directory: Option<PathBuf>,
@@ -51,6 +57,8 @@ pub enum SoakError {
     Operation { operation: &'static str, node: String, output: String },
     #[error("the census of {node} has no {resource}; it needs skein 0.4.0 or later")]
     IncompleteCensus { node: String, resource: &'static str },
+    #[error("{0} rounds failed: see the errors above")]
+    FailedRounds(usize),
     #[error("the run had too few rounds to show a trend: raise --hours")]
     TooShort,
     #[error("these resources grew during the second half of the run: {}", .0.join("; "))]
@@ -75,22 +83,48 @@ pub fn run(args: &SoakArgs) -> Result<(), SoakError> {
     let started = clock::now();
     let mut snapshots = Vec::new();
     let mut next_census = Duration::ZERO;
+    let mut next_maintenance = Duration::ZERO;
     let mut operation_count = 0;
+    let mut failed_rounds = 0;
 
     while started.elapsed() < args.duration {
-        operation_count += cluster.run_round()?;
+        let outcome = if started.elapsed() >= next_maintenance {
+            next_maintenance = started.elapsed() + MAINTENANCE_INTERVAL;
+            cluster.run_maintenance()
+        } else {
+            cluster.run_round()
+        };
+
+        match outcome {
+            Ok(count) => operation_count += count,
+            Err(error) if failed_rounds == MAX_FAILED_ROUNDS => return Err(error),
+            Err(error) => {
+                eprintln!("soak: {error}");
+                failed_rounds += 1;
+            }
+        }
+
+        let due = Duration::from_hours(1).mul_f64(operation_count as f64 / f64::from(args.rate));
+        std::thread::sleep(due.saturating_sub(started.elapsed()));
 
         let elapsed = started.elapsed();
         if elapsed >= next_census {
             next_census = elapsed + args.duration / MAX_SAMPLES;
             snapshots.push(Snapshot { elapsed, nodes: cluster.census()? });
 
-            fs::write(&plot_path, plot::page(&series(&snapshots), args.duration))?;
+            let series = series(&snapshots);
+            fs::write(&plot_path, plot::page(&series, args.duration))?;
+            fs::write(directory.join("resources.tsv"), plot::table(&series))?;
             println!("soak: {operation_count} operations in {} s", elapsed.as_secs());
         }
     }
 
-    check(&series(&snapshots), args.duration)
+    check(&series(&snapshots), args.duration)?;
+    if failed_rounds > 0 {
+        return Err(SoakError::FailedRounds(failed_rounds));
+    }
+
+    Ok(())
 }
 
 /// A resource that a census does not list has the amount 0.

@@ -13,16 +13,21 @@ const SCRIPT: &str = include_str!("census.sh");
 /// a soak's rate of operations no longer makes it grow. Everything else must be gone once its objects are deleted.
 const RETAINED: &[(Kind, &str, u64)] = &[
     (Kind::StoreKeys, "o/core/events/", 60),
+    (Kind::StoreKeys, "c/volume-moves/", 15),
     // These two are fixed sets of keys, each created when a name first hashes to it.
     (Kind::StoreKeys, "a/containers/", 60),
     (Kind::StoreKeys, "a/references/", 60),
     (Kind::Files, "/var/lib/skein/blobs", 60),
     (Kind::Files, "/var/lib/skein/layers", 60),
     (Kind::Files, "/var/lib/skein/pods/.deleted", 10),
+    (Kind::Files, "/var/lib/skein/restic/cache", 15),
     (Kind::Files, "/var/lib/skein/store", 60),
     (Kind::DiskBytes, "", 60),
     (Kind::HeapBytes, "", 60),
 ];
+
+/// What those rules limit by number instead of by age. The history has 1,000 entries and a summary.
+const LIMITED: &[(Kind, &str, u64)] = &[(Kind::StoreKeys, "history/", 1001)];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
@@ -73,6 +78,12 @@ impl Resource {
     pub fn retention(&self) -> Duration {
         let rule = RETAINED.iter().find(|(kind, scope, _)| *kind == self.kind && *scope == self.scope);
         rule.map_or(Duration::ZERO, |(_, _, minutes)| Duration::from_mins(*minutes))
+    }
+
+    /// The amount up to which it may grow on a node without being a leak.
+    pub fn limit(&self) -> Option<u64> {
+        let rule = LIMITED.iter().find(|(kind, scope, _)| *kind == self.kind && *scope == self.scope);
+        rule.map(|(_, _, limit)| *limit)
     }
 }
 

@@ -7,7 +7,8 @@
 
 list() { sed "s/^/$1\t/"; }
 
-find /run /tmp /var/log /var/lib/skein -xdev -mindepth 1 | list files
+# restic's cache has up to 768 directories, each created when a file's ID first begins with its two digits.
+find /run /tmp /var/log /var/lib/skein -xdev -mindepth 1 ! -path '/var/lib/skein/restic/cache/*/??' | list files
 find /sys/fs/cgroup"$2" /sys/fs/cgroup/*"$2" -type d | list cgroups
 find "/proc/$1/fd" -type l | list descriptors
 find "/proc/$1/task" -mindepth 1 -maxdepth 1 | list threads

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::census::Census;
@@ -41,17 +42,18 @@ pub fn replace_disk(host: &Host, size: DiskSize) -> Result<(), SoakError> {
 }
 
 pub struct Cluster {
+    /// Its last host is the spare, which joins and leaves.
     testbed: Testbed,
     rounds: usize,
 }
 
 impl Cluster {
     pub fn start(nodes: usize, directory: &Path) -> Result<Cluster, SoakError> {
-        let mut config = TestbedConfig::new("soak", nodes, directory);
+        let mut config = TestbedConfig::new("soak", nodes + 1, directory);
         config.env.push(("SKEIN_CENSUS".into(), "1".into()));
 
         let cluster = Cluster { testbed: Testbed::create(config)?, rounds: 0 };
-        let hosts = cluster.testbed.hosts();
+        let hosts = cluster.nodes();
 
         for host in hosts {
             replace_disk(host, DISK)?;
@@ -72,14 +74,15 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Runs each operation once, and returns their number. The nodes share them, in another way than in the last round.
+    /// Runs each routine operation once, and returns their number. The nodes share them, in another way than in the last round.
     pub fn run_round(&mut self) -> Result<usize, SoakError> {
         self.rounds += 1;
         let round = self.rounds;
-        let hosts = self.testbed.hosts();
+        let hosts = self.nodes();
 
         let run_share = |node: usize| -> Result<(), SoakError> {
-            let share = operations::all().enumerate().skip((node + round) % hosts.len()).step_by(hosts.len());
+            let share =
+                operations::routine().enumerate().skip((node + round) % hosts.len()).step_by(hosts.len());
             for (index, operation) in share {
                 operations::run(&hosts[node], operation, &format!("r{round}o{index}"))?;
             }
@@ -92,13 +95,47 @@ impl Cluster {
                 thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
             }
 
-            Ok(operations::all().count())
+            Ok(operations::routine().count())
         })
+    }
+
+    /// Runs each operation that concerns the whole cluster, and returns their number.
+    pub fn run_maintenance(&self) -> Result<usize, SoakError> {
+        let round = self.rounds;
+
+        // Always on the same node, which has the backup repository.
+        for (index, operation) in operations::maintenance().enumerate() {
+            operations::run(&self.nodes()[0], operation, &format!("r{round}m{index}"))?;
+        }
+
+        self.join_and_remove_spare(&format!("spare{round}"))?;
+        Ok(operations::maintenance().count() + 1)
+    }
+
+    fn join_and_remove_spare(&self, name: &str) -> Result<(), SoakError> {
+        let nodes = self.nodes();
+        let member = &nodes[self.rounds % nodes.len()];
+        let spare = &self.testbed.hosts()[nodes.len()];
+
+        spare.start_agent_with(&["--name", name], false)?;
+        self.wait_for_agent(spare)?;
+        self.join_through(member, spare, &["--no-voter"])?;
+
+        member.run_ok(["skein", "node", "rm", "--force", name])?;
+        spare.stop_agent(Signal::SIGTERM)?;
+        spare.run_ok(["skein", "node", "reset", "--yes", "--cgroup-parent", &spare.cgroup_parent()])?;
+
+        self.wait_for_members(nodes)
+    }
+
+    fn nodes(&self) -> &[Host] {
+        let hosts = self.testbed.hosts();
+        &hosts[..hosts.len() - 1]
     }
 
     /// By the node's name.
     pub fn census(&self) -> Result<BTreeMap<String, Census>, SoakError> {
-        self.testbed.hosts().iter().map(|host| Ok((host.name().into(), Census::of(host)?))).collect()
+        self.nodes().iter().map(|host| Ok((host.name().into(), Census::of(host)?))).collect()
     }
 }
 

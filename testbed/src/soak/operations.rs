@@ -11,9 +11,19 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 /// Creates what lasts for the whole run.
 pub const PREPARE: &str = "prepare";
 
-pub fn all() -> impl Iterator<Item = &'static str> {
+/// Those that run side by side, in every round.
+pub fn routine() -> impl Iterator<Item = &'static str> {
+    with_prefix("repeat_")
+}
+
+/// Those that run alone.
+pub fn maintenance() -> impl Iterator<Item = &'static str> {
+    with_prefix("maintain_")
+}
+
+fn with_prefix(prefix: &str) -> impl Iterator<Item = &'static str> {
     let functions = SCRIPT.lines().filter_map(|line| line.strip_suffix("() {"));
-    functions.filter(|function| function.starts_with("repeat_"))
+    functions.filter(move |function| function.starts_with(prefix))
 }
 
 /// `name` is for the objects that it creates.

@@ -1,5 +1,6 @@
 #!/bin/bash
-# The operations that the census test and the soak repeat on a node: every function named repeat_*.
+# The operations that the census test and the soak repeat on a node: every function named repeat_*. Those named
+# maintain_* concern the whole cluster, so they run less often and one at a time.
 #
 #   operations.sh FUNCTION NAME ADDRESS
 #
@@ -231,6 +232,39 @@ repeat_invalid_requests() {
     # Connections that end in the middle of a handshake or a request.
     printf '\x16\x03\x01' >"/dev/tcp/$address/6443"
     printf 'GET /' >"/dev/tcp/$address/80"
+}
+
+# A volume with a file in it.
+create_volume() {
+    skein run --rm --volume "$name:/data" small:1 sh -c "echo $name >/data/file"
+}
+
+check_and_remove_volume() {
+    prints "$name" skein run --rm --volume "$name:/data" small:1 cat /data/file
+    eventually skein volume rm "$name"
+}
+
+maintain_volume_move() {
+    local nodes node
+    nodes=$(skein get nodes --output 'jsonpath={.items[*].metadata.name}')
+    create_volume
+
+    for node in $nodes; do
+        skein volume move "$name" "$node" || prints "is on node $node already" skein volume move "$name" "$node"
+    done
+
+    check_and_remove_volume
+}
+
+maintain_backup() {
+    echo soak-backup-password >"$directory/password"
+    skein backup configure --repository /srv/backups --password-file "$directory/password" --every off --keep 1
+
+    create_volume
+    skein backup create
+    skein run --rm --volume "$name:/data" small:1 busybox rm /data/file
+    eventually skein volume restore "$name" --yes
+    check_and_remove_volume
 }
 
 mkdir "$directory"

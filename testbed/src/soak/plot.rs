@@ -32,6 +32,21 @@ pub fn page(series: &Series, duration: Duration) -> String {
     format!("{HEAD}<h1>Resources over {minutes} minutes</h1>\n{changing}<h2>Unchanged</h2>\n{constant}")
 }
 
+/// The same data, separated by tabs.
+pub fn table(series: &Series) -> String {
+    let mut text = String::from("resource\tnode\tseconds\tamount\n");
+
+    for (resource, samples_by_node) in series {
+        for (node, samples) in samples_by_node {
+            for Sample { elapsed, amount } in samples {
+                text += &format!("{resource}\t{node}\t{}\t{amount}\n", elapsed.as_secs());
+            }
+        }
+    }
+
+    text
+}
+
 fn chart(title: &str, samples_by_node: &BTreeMap<String, Vec<Sample>>, duration: Duration) -> String {
     let peak = samples_by_node.values().flatten().map(|sample| sample.amount).max().unwrap_or(0).max(1);
     let point = |sample: &Sample| {

@@ -33,7 +33,8 @@ pub fn judge(resource: &Resource, samples: &[Sample], duration: Duration) -> Ver
 
     let [from, to] =
         [third, fourth].map(|quarter| quarter.iter().map(|sample| sample.amount).min().unwrap_or(0));
-    if to > from + tolerance(resource, from) { Verdict::Grew { from, to } } else { Verdict::Steady }
+    let allowed = resource.limit().unwrap_or(from + tolerance(resource, from));
+    if to > allowed { Verdict::Grew { from, to } } else { Verdict::Steady }
 }
 
 fn tolerance(resource: &Resource, amount: u64) -> u64 {

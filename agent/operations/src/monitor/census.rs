@@ -34,12 +34,12 @@ pub(super) fn add(page: &mut Page, view: &View) {
     page.add("skein_census_store_keys", "Keys in the store", rows);
 }
 
-/// The collection of an object's key, the sort of an allocation, or the first segment of any other key.
+/// The collection of an object's key, the sort of an allocation or a running operation, or the first segment of any other key.
 fn prefix_of(key: &str) -> String {
     let segments = key.split_inclusive('/');
     let count = match segments.clone().next() {
         Some(keys::OBJECTS) => 3,
-        Some("a/") => 2,
+        Some("a/" | "c/") => 2,
         _ => 1,
     };
 

@@ -18,7 +18,8 @@ type Amounts = BTreeMap<Resource, u64>;
 
 fn amounts(cluster: &Cluster) -> Amounts {
     let census = Census::total(cluster.census().unwrap().into_values());
-    let checked = census.resources().filter(|resource| resource.retention().is_zero());
+    let checked =
+        census.resources().filter(|resource| resource.retention().is_zero() && resource.limit().is_none());
 
     checked.map(|resource| (resource.clone(), census.amount(resource))).collect()
 }
@@ -27,6 +28,7 @@ fn amounts(cluster: &Cluster) -> Amounts {
 fn amounts_after_batch(cluster: &mut Cluster) -> Amounts {
     for _ in 0..ROUNDS_PER_BATCH {
         cluster.run_round().unwrap();
+        cluster.run_maintenance().unwrap();
     }
 
     let mut lowest = amounts(cluster);

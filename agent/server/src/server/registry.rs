@@ -11,12 +11,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use agent_cluster::identity::credential::Credential;
+use agent_cluster::store;
+use agent_cluster::store::own_disk::OwnDiskFault;
 use agent_disks::images::Images;
 use agent_members::members::lifecycle::Lifecycle;
 use agent_objects::access::Attributes;
 use agent_objects::objects::Freshness;
 use api::errors::ApiError;
+use api::fitness::Cause;
 use api::skein_v1::{Endpoint, PATH_PREFIX};
+use api::typed::Node;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
@@ -240,7 +244,8 @@ async fn route(context: &RegistryRequest<'_>, entry: &mut Entry, request: Reques
         entry.describe(&Attributes::resource(verb, "skein.dev", "repositories").named("", repository));
     }
 
-    if let Err(error) = context.authorize_operation(&operation) {
+    if let Err(error) = context.authorize_operation(&operation).and_then(|()| context.check_disk(&operation))
+    {
         drain(request).await;
         return Err(error);
     }
@@ -299,6 +304,25 @@ impl RegistryRequest<'_> {
         };
 
         self.authorize(repository, permission)
+    }
+
+    /// A push would hang with the disk. Only the leader's verdict counts, because a large push can itself delay a sync.
+    fn check_disk(&self, operation: &Operation) -> Result<(), DistributionError> {
+        let is_push = matches!(
+            operation,
+            Operation::BeginUpload { .. }
+                | Operation::Finish { .. }
+                | Operation::Manifest { verb: Verb::Put, .. }
+        );
+        if !is_push {
+            return Ok(());
+        }
+
+        let node = store::get(&self.view, Node::KIND, "", self.images.cluster.name());
+        if node.as_ref().and_then(Cause::of) == Some(Cause::StoreStalled) {
+            return Err(DistributionError::Unavailable(OwnDiskFault::Hangs.to_string()));
+        }
+        Ok(())
     }
 
     fn authorize(&self, repository: &str, permission: Permission) -> Result<(), DistributionError> {

@@ -104,7 +104,12 @@ fn leader_with_a_stalled_disk_yields() {
     sh(&world, follower, "echo secret | skein user add jane --password-stdin");
     world.run(follower, &["skein", "tag", "new:1", "registry.skein:5000/jane/app:1"]);
 
-    let response = Client::new(&world, old_leader, "jane:secret").get("/v2/jane/app/manifests/1");
-    assert_eq!(response.status, 503);
-    assert!(response.json().to_string().contains(cause), "{}", response.json());
+    let client = Client::new(&world, old_leader, "jane:secret");
+    let pull = client.get("/v2/jane/app/manifests/1");
+    let push = client.request("POST", "/v2/jane/app/blobs/uploads/", "", b"");
+
+    for response in [pull, push] {
+        assert_eq!(response.status, 503);
+        assert!(response.json().to_string().contains(cause), "{}", response.json());
+    }
 }

@@ -2,7 +2,8 @@
 # Builds the disk that `testbed --driver qemu` and Vagrant boot from: Debian without skein. Its kernel, initrd and root's ssh key
 # are written beside it. The disk is rebuilt when this script changes.
 #
-#   image.sh [DIRECTORY [SYSTEM]]     default: the checkout's .cache/vm, and debian-12; also debian-13, debian-12-arm64 and minimal
+#   image.sh [DIRECTORY [SYSTEM]]     default: the checkout's .cache/vm, and debian-12; also debian-13, debian-12-arm64, minimal,
+#                                     minimal-13 and minimal-unstable
 #
 # The testbed binary embeds this script and minimal.sh, so they must not read other files of the checkout.
 set -euo pipefail
@@ -14,13 +15,15 @@ case ${2:-debian-12} in
     # With AppArmor and the NSS modules of a desktop installation. tcpdump brings an AppArmor profile.
     debian-13) suite=trixie arch=amd64 packages+=,network-manager,libpam-systemd,systemd-resolved,libnss-resolve,libnss-myhostname,apparmor,tcpdump ;;
     debian-12-arm64) suite=bookworm arch=arm64 ;;
-    minimal)
-        . "$(dirname "$0")/minimal.sh"
-        suite=bookworm arch=amd64 packages=$MINIMAL_PACKAGES
-        version+=$(sha256sum <"$(dirname "$0")/minimal.sh")
-        ;;
+    minimal) suite=bookworm arch=amd64 ;;
+    minimal-13 | minimal-unstable) suite=trixie arch=amd64 ;;
     *) echo "vm: unknown system '$2'" >&2; exit 2 ;;
 esac
+if [[ ${2:-} = minimal* ]]; then
+    . "$(dirname "$0")/minimal.sh"
+    packages=$MINIMAL_PACKAGES
+    version+=$(sha256sum <"$(dirname "$0")/minimal.sh")
+fi
 mkdir -p "$cache"
 cd "$cache"
 exec 9>lock
@@ -57,6 +60,7 @@ echo "vm: building the disk of the system ${2:-debian-12}; this takes minutes, o
     unshare --mount debootstrap --foreign --arch=$arch --variant=minbase --include="$packages,linux-image-cloud-$arch" $suite "$root" &&
         inside /debootstrap/debootstrap --second-stage
 } >"$work/log" || { tail "$work/log" "$root/debootstrap/debootstrap.log"; exit 1; }
+if [ "${2:-}" = minimal-unstable ]; then unpack_unstable_kernel "$root" "$work/kernel"; fi
 rm -f ./key "$root"/var/cache/apt/archives/*.deb "$root"/var/lib/apt/lists/*_*
 ssh-keygen -q -t ed25519 -N '' -f ./key
 install -D -m 0600 ./key.pub "$root/root/.ssh/authorized_keys"
@@ -68,7 +72,7 @@ echo '127.0.0.1 localhost' >"$root/etc/hosts"
 mkdir -p "$root/var/log/journal"
 cp "$root"/boot/vmlinuz-* ./kernel
 cp "$root"/boot/initrd.img-* ./initrd
-if [ "${2:-}" = minimal ]; then
+if [[ ${2:-} = minimal* ]]; then
     install_minimal_init "$root"
     write_minimal_initrd "$root" "$work/initrd" >./initrd
 elif [ $suite = trixie ]; then

@@ -1,4 +1,4 @@
-# The system `minimal` of image.sh, which sources this file: Debian's kernel, cgroup v2 and sshd, without systemd and udev.
+# The minimal systems of image.sh, which sources this file: Debian's kernel, cgroup v2 and sshd, without systemd and udev.
 # Those two and Debian's initrd take most of the time that an emulated machine needs to boot.
 # shellcheck shell=bash
 
@@ -60,6 +60,34 @@ BOOT
     ln -s /run/skein.supervise "$root/etc/sv/skein/supervise"
 }
 
+# unpack_unstable_kernel ROOT SCRATCH: replaces only the kernel, because debootstrap often cannot install all of unstable.
+unpack_unstable_kernel() {
+    local root=$1
+    local scratch=$2
+    local mirror packages package version
+    local options=(-qq -o "Dir::State=$scratch" -o "Dir::State::status=/dev/null" -o "Dir::Cache=$scratch" -o APT::Sandbox::User=root
+        -o "Dir::Etc::SourceList=$scratch/sources.list" -o Dir::Etc::SourceParts=- -o APT::Architectures=amd64 -o Acquire::Languages=none)
+
+    command -v apt-get >/dev/null || { echo "vm: the system minimal-unstable needs apt-get: use minimal-13" >&2; return 1; }
+
+    mkdir -p "$scratch/lists/partial"
+    read -r _ mirror _ <"$root/etc/apt/sources.list"
+    echo "deb [signed-by=$root/usr/share/keyrings/debian-archive-keyring.gpg] $mirror sid main" >"$scratch/sources.list"
+    apt-get "${options[@]}" update
+
+    mapfile -t packages < <(apt-cache "${options[@]}" depends --recurse --important linux-image-cloud-amd64 | grep '^linux-.*-cloud-amd64$')
+    (cd "$scratch" && apt-get "${options[@]}" download "${packages[@]}")
+    for package in "$scratch"/*.deb; do
+        dpkg-deb --extract "$package" "$scratch/files"
+    done
+
+    version=$(ls "$scratch/files/usr/lib/modules")
+    rm -r "$root"/usr/lib/modules/* "$root"/boot/vmlinuz-*
+    cp "$(find "$scratch/files" -type f -name 'vmlinuz*' -print -quit)" "$root/boot/vmlinuz-$version"
+    mv "$scratch/files/usr/lib/modules/$version" "$root/usr/lib/modules/"
+    chroot "$root" depmod "$version"
+}
+
 # write_minimal_initrd ROOT SCRATCH: prints an archive that loads the virtio drivers and mounts the disk.
 write_minimal_initrd() {
     local root=$1
@@ -72,14 +100,17 @@ write_minimal_initrd() {
     # The testbed boots this program to find out whether KVM works.
     ln -s busybox "$tree/bin/true"
 
-    # Numbered in the order in which they must be loaded. ext4 needs crc32c without declaring it as a dependency.
+    # Numbered in the order in which they must be loaded. In older kernels, ext4 needs crc32c without declaring it as a dependency.
     version=$(ls "$root/lib/modules")
     while read -r command module _; do
         [ "$command" = insmod ] || continue
-        cp "$root$module" "$tree/modules/$position.ko"
+        case $module in
+            *.xz) "$tree/bin/busybox" xzcat "$root$module" ;;
+            *) cat "$root$module" ;;
+        esac >"$tree/modules/$position.ko"
         position=$((position + 1))
     done < <(
-        chroot "$root" modprobe --set-version "$version" --show-depends --all virtio_pci virtio_blk virtio_net crc32c_generic ext4 |
+        chroot "$root" modprobe --quiet --set-version "$version" --show-depends --all virtio_pci virtio_blk virtio_net crc32c_generic ext4 |
             awk '!seen[$0]++'
     )
 

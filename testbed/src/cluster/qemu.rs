@@ -70,7 +70,7 @@ impl Qemu {
         let has_kvm = native_system.is_some_and(|system| prerequisites::boots_with_kvm(*system, &cache));
         if has_kvm {
             print_progress("Accelerator: KVM.");
-        } else if systems.contains(&System::Minimal) || is_bare {
+        } else if systems.iter().any(|system| system.is_minimal()) || is_bare {
             print_progress("Accelerator: none. KVM is not usable, so the machines are emulated.");
         } else {
             print_progress(

@@ -97,6 +97,11 @@ pub enum System {
     Debian12Arm64,
     /// Debian 12's kernel without systemd. Starts in seconds, also without KVM.
     Minimal,
+    /// The same with Debian 13's kernel and programs.
+    #[value(name = "minimal-13")]
+    Minimal13,
+    /// The same with Debian unstable's kernel, as of the day on which the disk is built.
+    MinimalUnstable,
 }
 
 impl System {
@@ -106,6 +111,10 @@ impl System {
 
     pub fn is_arm(self) -> bool {
         self == System::Debian12Arm64
+    }
+
+    pub fn is_minimal(self) -> bool {
+        matches!(self, System::Minimal | System::Minimal13 | System::MinimalUnstable)
     }
 
     /// Holds the base disk, its kernel and initrd, and root's ssh key.
@@ -124,7 +133,7 @@ impl System {
 
     /// The kernel parameters of a node.
     pub fn boot_parameters(self, name: &str, address: Ipv4Addr) -> String {
-        if self == System::Minimal {
+        if self.is_minimal() {
             // Boot messages and the calibration of timers are slow to emulate.
             let shortcuts = "quiet no_timer_check tsc=reliable";
             return format!(

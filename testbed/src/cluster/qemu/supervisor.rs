@@ -17,7 +17,7 @@ pub enum Supervisor {
 impl Supervisor {
     pub fn for_system(system: System) -> Supervisor {
         match system {
-            System::Minimal => Supervisor::Runit,
+            System::Minimal | System::Minimal13 | System::MinimalUnstable => Supervisor::Runit,
             System::Debian12 | System::Debian13 | System::Debian12Arm64 => Supervisor::Systemd,
         }
     }

@@ -4,9 +4,7 @@
 use api::Object;
 use api::replication::{self, PATH_ATTRIBUTE};
 use api::tables::storage::IS_DEFAULT;
-use api::typed::{
-    AccessMode, PersistentVolumeClaim, ReclaimPolicy, StorageClass, VolumeBindingMode, VolumeMode,
-};
+use api::typed::{PersistentVolumeClaim, ReclaimPolicy, StorageClass, VolumeBindingMode, VolumeMode};
 use serde_json::json;
 
 use super::directory::{self, PROVISIONERS};
@@ -127,15 +125,6 @@ impl<'a> Class<'a> {
         }
 
         let spec = PersistentVolumeClaim::of(claim).spec();
-        let is_shared =
-            |mode: &AccessMode<'_>| matches!(mode, AccessMode::ReadWriteMany | AccessMode::ReadOnlyMany);
-        if let Some(mode) = spec.access_modes().find(is_shared) {
-            return Some(format!(
-                "a replicated volume is mounted on one node at a time, so it cannot be {}: use ReadWriteOnce",
-                mode.as_str()
-            ));
-        }
-
         (spec.volume_mode() == VolumeMode::Block)
             .then(|| "a replicated volume cannot have the volumeMode Block: use Filesystem".into())
     }

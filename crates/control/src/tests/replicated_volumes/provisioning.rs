@@ -98,8 +98,6 @@ fn claim_reports_each_new_reason_until_two_nodes_can_hold_it() {
 #[test]
 fn unsupported_modes_and_parameters_are_refused() {
     for (field, value, parameters, reason) in [
-        ("accessModes", json!(["ReadWriteMany"]), json!({}), "cannot be ReadWriteMany"),
-        ("accessModes", json!(["ReadOnlyMany"]), json!({}), "cannot be ReadOnlyMany"),
         ("volumeMode", json!("Block"), json!({}), "volumeMode Block"),
         ("volumeMode", json!("Filesystem"), json!({"copies": "3"}), "unknown parameter \"copies\""),
         ("volumeMode", json!("Filesystem"), json!({"path": "disk"}), "must be absolute"),

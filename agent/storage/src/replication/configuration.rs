@@ -71,6 +71,9 @@ impl Configuration<'_> {
     /// A primary that loses its peer suspends I/O and calls the handler. That fails, so I/O stays suspended until the
     /// agent has changed the record and resumes it. DRBD's own timeouts are long, because the cluster detects a dead
     /// node sooner and more reliably.
+    ///
+    /// A resynchronization yields to the application only while it is faster than `c-min-rate`, and each write queues
+    /// behind the `c-fill-target` bytes in flight. `resync-rate` is only its initial rate. All three suit 100 Mbit/s.
     pub fn render(&self) -> io::Result<String> {
         let Configuration { volume, port, .. } = self;
         let Endpoints { own, peer, secret } = self.endpoints;
@@ -97,10 +100,10 @@ resource {volume} {{
         on-io-error detach;
         disk-flushes no;
         c-plan-ahead 10;
-        c-fill-target 4M;
-        c-min-rate 20M;
+        c-fill-target 512k;
+        c-min-rate 2M;
         c-max-rate 1000M;
-        resync-rate 100M;
+        resync-rate 5M;
     }}
     net {{
         protocol C;

@@ -30,7 +30,9 @@ const JOBS: &[Handler] = &[
     Handler::of::<agent_operations::doctor::ListCopies>(),
     Handler::of::<file_system::Format>(),
     Handler::of::<file_system::Mount>(),
+    Handler::of::<file_system::Remount>(),
     Handler::of::<file_system::Unmount>(),
+    Handler::of::<agent_storage::replication::check::Check>(),
     Handler::of::<volume_jobs::CreateStaging>(),
     Handler::of::<volume_jobs::Publish>(),
 ];

@@ -4,6 +4,7 @@
 //! actions through the [`engine`]. Devices and mounts outlive the agent, and the next one finds them again.
 
 pub mod capacity;
+pub mod check;
 mod commands;
 mod configuration;
 mod engine;
@@ -11,6 +12,7 @@ pub mod file_system;
 pub mod files;
 mod images;
 mod monitor;
+mod settings;
 pub mod status;
 pub mod teardown;
 mod users;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Object;
 use crate::typed::{AnyObject, PersistentVolume};
-pub use status::Status;
+pub use status::{NodeState, Status};
 
 /// The built-in StorageClass, and the name of Docker's volume driver.
 pub const CLASS: &str = "replicated";
@@ -27,6 +27,8 @@ pub const RESIZE_ERROR: &str = "ControllerResizeError";
 pub const FINALIZER: &str = "skein.dev/copies";
 /// The key in `csi.volumeAttributes` of the directory for the copies. Without it, each node uses its volume directory.
 pub const PATH_ATTRIBUTE: &str = "path";
+/// The `problem` of a copy whose connection times out. It is part of the format: the leader does not blame that copy.
+pub const CONNECTION_PROBLEM: &str = "it cannot connect to the other copy: allow the TCP ports from 29000 to 29999 on both nodes' overlay interfaces";
 
 /// The TCP port of the volume with index 0, which is also its DRBD minor number. The range ends below the NodePorts.
 pub const FIRST_PORT: u16 = 29_000;
@@ -75,7 +77,7 @@ pub struct Record {
     /// Only this copy may be mounted. The volume's node affinity names its node.
     pub primary: Replica,
     pub secondary: Replica,
-    /// The nodes that still have the files of a replaced copy.
+    /// The nodes that still have the files of a replaced copy, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub retired: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -86,9 +88,42 @@ pub struct Record {
     /// Since when the leader has seen the secondary as lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_since: Option<Timestamp>,
+    /// Since when the secondary has not been catching up, although both nodes work.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stalled_since: Option<Timestamp>,
     /// The progress of a resynchronization, in steps of ten percent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sync_percent: Option<u8>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repair: Option<Repair>,
+}
+
+/// The last repair of the file system that a user has asked for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Repair {
+    /// The record's epoch at the time of the request.
+    pub id: u64,
+    /// The volume is not mounted until this is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<RepairOutcome>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum RepairOutcome {
+    Clean,
+    Corrected,
+    Failed(String),
+}
+
+/// The kinds of `storage_problem` that make a volume unhealthy. One that only keeps it from growing has none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Damage {
+    /// It has errors, or cannot be mounted. Both copies have the same file system.
+    FileSystem,
+    /// The copy works only until it is detached.
+    DeletedFiles,
 }
 
 /// One copy of a volume.
@@ -102,14 +137,20 @@ pub struct Replica {
     /// Why its node cannot attach, connect or promote it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// Why its node cannot format, mount or grow it.
+    /// Why its node cannot format, mount or grow it, or what its damage is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_problem: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<Damage>,
 }
 
 impl Replica {
     pub fn new(node: &str, state: ReplicaState) -> Replica {
-        Replica { node: node.into(), state, size: 0, problem: None, storage_problem: None }
+        Replica { node: node.into(), state, size: 0, problem: None, storage_problem: None, damage: None }
+    }
+
+    pub fn has_deleted_files(&self) -> bool {
+        self.damage == Some(Damage::DeletedFiles)
     }
 
     /// Whether it has every write and can serve, provided that its node is up. The other copy is not promoted then.
@@ -179,7 +220,9 @@ impl Record {
             request: None,
             destination: None,
             lost_since: None,
+            stalled_since: None,
             sync_percent: None,
+            repair: None,
         }
     }
 
@@ -216,7 +259,17 @@ impl Record {
         }
     }
 
-    /// Whether the volume survives the loss of either node.
+    /// The ID of the repair that the primary has yet to finish.
+    pub fn pending_repair(&self) -> Option<u64> {
+        self.repair.as_ref().filter(|repair| repair.outcome.is_none()).map(|repair| repair.id)
+    }
+
+    /// The current copies that a promotion of this node's would discard.
+    pub fn replicas_except(&self, node: &str) -> impl Iterator<Item = &Replica> {
+        self.replicas().into_iter().filter(move |replica| replica.node != node)
+    }
+
+    /// Whether both copies have every write. [`Status`] also considers their nodes.
     pub fn is_redundant(&self) -> bool {
         self.replicas().iter().all(|replica| replica.state == ReplicaState::InSync)
     }

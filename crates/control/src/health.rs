@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use api::fitness::{self, Cause};
+use api::replication::NodeState;
 use api::typed::{ConditionStatus, Node, Taint};
 use api::{Object, duration, keys};
 use jiff::Timestamp;
@@ -53,6 +54,20 @@ impl Health {
     /// Whether the voters have no response from the node's agent.
     pub fn is_down(self) -> bool {
         matches!(self, Health::AgentDown | Health::Dead)
+    }
+}
+
+/// What a node can do for a replicated volume. The controller, the volume's status, drains and alerts all use this.
+///
+/// A cordon does not count: a drain sets it, and then waits until the node's volumes are healthy.
+pub fn node_state(node: Option<&Object>) -> NodeState {
+    let Some(node) = node else { return NodeState::Down };
+    let can_run_pods = Cause::of(node).is_none() && fitness::start_failure(node).is_none();
+
+    match Health::of(node) {
+        Health::Healthy if can_run_pods => NodeState::Working,
+        Health::Healthy | Health::Stale | Health::AgentDown => NodeState::Impaired,
+        Health::Dead => NodeState::Down,
     }
 }
 

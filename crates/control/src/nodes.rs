@@ -33,7 +33,7 @@ use crate::health::{self, Health};
 use crate::volumes::anonymous;
 pub use failover::Decision;
 use failover::Reason;
-pub use replicated::{decide_idle_takeover, decide_takeover, has_standby};
+pub use replicated::{decide_idle_takeover, decide_takeover, has_standby, state};
 pub use unstarted::{cannot_start_pods, has_started_container};
 
 /// Seconds that a pod without a toleration stays on a node whose agent is down, as in Kubernetes.

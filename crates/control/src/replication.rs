@@ -14,19 +14,23 @@
 //! What the leader asks of the nodes is decided in `volumes::replicated`. Safety does not depend on it.
 
 mod changes;
+pub mod connecting;
+pub mod promotion;
 pub mod roles;
 #[cfg(test)]
 mod simulation;
 pub mod storage;
 
 use api::Object;
-use api::replication::{RECORD_ANNOTATION, Record};
+use api::replication::{RECORD_ANNOTATION, Record, Replica};
 use api::typed::PersistentVolume;
 
 use crate::volumes::binding;
+pub use changes::with_problem;
+use connecting::Attempt;
 
 /// What a node has observed about one volume.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct Facts<'a> {
     pub node: &'a str,
     /// The ID of the store that the record was read from.
@@ -36,8 +40,16 @@ pub struct Facts<'a> {
     pub is_mounted: bool,
     /// A pod on this node has a container on the volume, or is about to start one.
     pub is_in_use: bool,
-    /// The cluster has declared the other copy's node dead. This may be wrong.
+    /// The cluster has declared the node of [`watched_peer`] dead. This may be wrong.
     pub is_peer_dead: bool,
+    pub attempt: Attempt,
+    /// What [`roles::Action::NoteWrites`] has saved since the device was attached.
+    pub noted_writes: Option<u64>,
+}
+
+/// The other copy or, for a node that has only a retired one, the primary.
+pub fn watched_peer<'a>(record: &'a Record, node: &str) -> &'a Replica {
+    record.peer_of(node).unwrap_or(&record.primary)
 }
 
 /// The state of a DRBD device.
@@ -48,6 +60,10 @@ pub struct Device {
     pub link: Link,
     /// It has lost its peer, and holds back all I/O.
     pub is_suspended: bool,
+    /// In bytes.
+    pub size: u64,
+    /// A counter that every write to its disk changes. `None` if DRBD does not report it.
+    pub writes: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,13 +1,13 @@
 //! Follows a PersistentVolumeClaim to its class, its volume and the nodes that have the data.
 
 use api::containers::names::display_name;
-use api::replication::{self, Record, Status};
+use api::replication::{self, NodeState, Record, Status};
 use api::skein_v1::Health;
 use api::typed::{ClaimPhase, Node, PersistentVolume, PersistentVolumeClaim, StorageClass};
 use api::{Object, tmpfs};
 use control::class::{self, Class};
 use control::directory;
-use control::health::Health as NodeHealth;
+use control::health::{Health as NodeHealth, node_state};
 
 use crate::finding::{Cause, Finding, link, listed, missing_link};
 use crate::nodes;
@@ -183,17 +183,25 @@ fn data_node_cause(reader: &Reader<'_>, claim: &Object, volume: &Object) -> Opti
 
 fn replication_cause(reader: &Reader<'_>, claim: &Object, record: &Record) -> Option<Cause> {
     let volume = display_name(&claim.0);
-    let is_down = |name: &str| match reader.get(Node::KIND, "", name) {
-        Ok(node) => NodeHealth::of(&node) == NodeHealth::Dead,
-        Err(error) => error == Unreadable::Missing,
+    let state_of = |name: &str| match reader.get(Node::KIND, "", name) {
+        Ok(node) => node_state(Some(&node)),
+        Err(Unreadable::Missing) => node_state(None),
+        // The leader notes in the record what this user may not read.
+        Err(Unreadable::Forbidden) if record.lost_since.is_some() && name == record.secondary.node => {
+            NodeState::Impaired
+        }
+        Err(Unreadable::Forbidden) => NodeState::Working,
     };
 
-    let (health, reason, state) = match Status::of(record, is_down) {
+    let status = Status::of(record, state_of);
+    let (health, reason, state) = match &status {
         Status::Healthy | Status::Deleting => return None,
         Status::Creating => (Health::Progressing, "VolumeCreating", "is being created".into()),
         Status::Syncing(percent) => {
             (Health::Progressing, "VolumeSyncing", format!("is being copied to a second node, at {percent}%"))
         }
+        Status::Repairing => (Health::Progressing, "VolumeRepairing", "is being repaired".into()),
+        Status::Damaged => (Health::Failing, "VolumeDamaged", "is damaged".into()),
         Status::Degraded => (Health::Degraded, "VolumeDegraded", "has only one good copy".into()),
         Status::Waiting(node) => {
             let state = format!("waits for its copy on node {node}, which may have the newest data");
@@ -205,6 +213,10 @@ fn replication_cause(reader: &Reader<'_>, claim: &Object, record: &Record) -> Op
     let cause = Cause::new(health, reason, &format!("Replicated volume {volume} {state}{details}"));
     if !health.is_fault() {
         return Some(cause);
+    }
+
+    if status == Status::Damaged {
+        return Some(cause.remedy(&format!("Run 'skein volume repair -n {} {volume}'", claim.namespace())));
     }
 
     let cause = cause.remedy("Bring its nodes back. 'skein volume ls' shows the state of both copies");

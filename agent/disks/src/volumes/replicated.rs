@@ -4,8 +4,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use agent_cluster::cluster::Cluster;
+use agent_objects::objects::replicated::node_state;
 use api::Object;
-use api::replication::{Record, Status};
+use api::replication::{NodeState, Record, Status};
 
 /// The directory in the file system that pods get. Its root has `lost+found`, which some databases refuse.
 pub const DATA_DIRECTORY: &str = "data";
@@ -39,27 +40,32 @@ pub fn data_path(cluster: &Cluster, volume: &Object) -> Result<PathBuf, String> 
 
     let mount_point = mount_point(&cluster.config.run, volume.name());
     let mounts = mounts(record.port(), None).map_err(|error| format!("cannot list the mounts: {error}"))?;
-    if !mounts.iter().any(runtime::DeviceMount::is_whole) {
-        return Err(why_not_mounted(&record));
+    if !mounts.iter().any(runtime::DeviceMount::is_whole) || record.pending_repair().is_some() {
+        let view = cluster.store.view();
+        return Err(why_not_mounted(&record, |node| node_state(&view, node)));
     }
 
     Ok(mount_point.join(DATA_DIRECTORY))
 }
 
-fn why_not_mounted(record: &Record) -> String {
+fn why_not_mounted(record: &Record, state_of: impl Fn(&str) -> NodeState) -> String {
     let problems = record.problems();
     if !problems.is_empty() {
         return format!("it is not mounted: {}", problems.join("; "));
     }
 
-    match Status::of(record, |_| false) {
+    match Status::of(record, &state_of) {
         Status::Creating => "its two copies are being created".into(),
+        Status::Waiting(node) if state_of(&node) != NodeState::Down => {
+            format!("it waits for the copy on node {node} to connect")
+        }
         Status::Waiting(node) => format!(
             "it waits for the copy on node {node}, which may have newer data. If that copy is lost, see \
              'skein volume promote --help'"
         ),
         Status::Syncing(percent) => format!("its copies are being resynchronized ({percent}%)"),
         Status::Deleting => "it is being deleted".into(),
-        Status::Healthy | Status::Degraded => "it is not mounted yet".into(),
+        Status::Repairing => "it is being repaired".into(),
+        Status::Healthy | Status::Degraded | Status::Damaged => "it is not mounted yet".into(),
     }
 }

@@ -2,10 +2,10 @@
 
 use agent_cluster::store::{self, list_shared};
 use api::Object;
-use api::replication::{self, FINALIZER, RECORD_ANNOTATION, Record};
+use api::replication::{self, FINALIZER, NodeState, RECORD_ANNOTATION, Record};
 use api::skein_v1::{ClaimName, ReplicatedVolume};
 use api::typed::{Node, PersistentVolume, PersistentVolumeClaim};
-use control::health::Health;
+use control::health;
 use raft_store::View;
 
 pub fn list(view: &View) -> Vec<ReplicatedVolume> {
@@ -15,20 +15,13 @@ pub fn list(view: &View) -> Vec<ReplicatedVolume> {
 
 /// `None` unless the PersistentVolume is replicated.
 pub fn describe(view: &View, volume: &Object) -> Option<ReplicatedVolume> {
-    let record = Record::of(volume)?;
-    let nodes = record.replicas().into_iter().map(|replica| replica.node.clone());
-    let down_nodes = nodes.filter(|node| is_down(view, node)).collect();
-
-    Some(ReplicatedVolume {
-        volume: volume.name().into(),
-        claim: bound_claim(view, volume),
-        record,
-        down_nodes,
-    })
+    let description =
+        ReplicatedVolume::new(volume.name(), Record::of(volume)?, |node| node_state(view, node));
+    Some(ReplicatedVolume { claim: bound_claim(view, volume), ..description })
 }
 
-fn is_down(view: &View, name: &str) -> bool {
-    store::get(view, Node::KIND, "", name).is_none_or(|node| Health::of(&node) == Health::Dead)
+pub fn node_state(view: &View, name: &str) -> NodeState {
+    health::node_state(store::get(view, Node::KIND, "", name).as_ref())
 }
 
 /// A released volume still names its claim, and that name may have been reused.

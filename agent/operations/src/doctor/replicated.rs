@@ -171,14 +171,15 @@ pub(super) fn examine_volumes(view: &View) -> Vec<Finding> {
 /// `None` if all is well. A state that ends by itself is only a note.
 fn volume_finding(volume: &ReplicatedVolume) -> Option<Finding> {
     let status = volume.status();
-    let mut problems = volume.record.problems();
-    problems.extend(volume.down_nodes.iter().map(|node| format!("{node} is down")));
+    let problems = volume.problems();
 
     let remedy = match &status {
         Status::Waiting(node) => format!(
             "Bring back the copy on {node}, which may have the newest data. If it is lost, see 'skein volume promote --help'"
         ),
         Status::Degraded => "It has only one good copy: start or repair the other node, or remove it with 'skein node rm' so that its copy is replaced".into(),
+        Status::Damaged => "See 'skein volume repair --help'".into(),
+        Status::Repairing => "Its pods start again after the repair".into(),
         _ if !problems.is_empty() => "Correct this on the node, which keeps retrying".into(),
         Status::Creating | Status::Syncing(_) | Status::Deleting => "No action is needed".into(),
         Status::Healthy => return None,
@@ -265,8 +266,7 @@ mod tests {
         record.primary.state = InSync;
         record.secondary.state = InSync;
 
-        let mut volume =
-            ReplicatedVolume { volume: "db".into(), claim: None, record, down_nodes: Vec::new() };
+        let mut volume = ReplicatedVolume::new("db", record, |_| api::replication::NodeState::Working);
         assert!(volume_finding(&volume).is_none());
 
         volume.record.secondary.state = Stale;

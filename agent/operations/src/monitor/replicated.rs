@@ -78,8 +78,7 @@ mod tests {
         record.primary.state = ReplicaState::InSync;
         record.secondary.state = ReplicaState::InSync;
 
-        let mut volume =
-            ReplicatedVolume { volume: "db".into(), claim: None, record, down_nodes: Vec::new() };
+        let mut volume = ReplicatedVolume::new("db", record, |_| api::replication::NodeState::Working);
         assert_eq!(values(&volume), [1.0, 2.0]);
 
         volume.down_nodes.push("b".into());

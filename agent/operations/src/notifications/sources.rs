@@ -15,13 +15,13 @@ use agent_objects::objects::sealed::Cipher;
 use agent_storage::backups::settings::{HISTORY_KEY, History, SETTINGS, Settings};
 use api::annotations::ROLLED_BACK;
 use api::fitness::{self, Cause};
-use api::replication::{Record, Status};
+use api::replication::{NodeState, Record, Status};
 use api::skein_v1::{BackupResult, CredentialInfo};
 use api::typed::{ConditionStatus, Deployment, Node, PersistentVolume, Secret, User};
 use api::{Object, duration, keys};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use control::health::Health;
+use control::health::{self, Health};
 use jiff::Timestamp;
 use raft_store::View;
 
@@ -49,6 +49,7 @@ pub type Observations = BTreeMap<AlertId, Observation>;
 struct NodeSummary {
     name: String,
     health: Health,
+    state: NodeState,
     unfit: Option<Cause>,
     start_failure: Option<String>,
 }
@@ -170,28 +171,33 @@ impl Sources {
         observations
     }
 
-    fn is_dead_or_removed(&self, node: &str) -> bool {
+    fn node_state(&self, node: &str) -> NodeState {
         let summary = self.nodes.get(&keys::object(Node::KIND, "", node).into_bytes());
-        summary.is_none_or(|summary| summary.health == Health::Dead)
+        summary.map_or(NodeState::Down, |summary| summary.state)
     }
 
     fn observe_volume(&self, VolumeSummary { name, claim, record }: &VolumeSummary) -> Option<Entry> {
         let id = AlertId { name: AlertName::VolumeDegraded, subject: format!("persistentvolume/{name}") };
-        let (reason, state) = match Status::of(record, |node| self.is_dead_or_removed(node)) {
+        let (reason, state) = match Status::of(record, |node| self.node_state(node)) {
             Status::Healthy | Status::Deleting => return None,
-            Status::Creating | Status::Syncing(_) => return Some((id, Observation::Undecided)),
+            Status::Creating | Status::Syncing(_) | Status::Repairing => {
+                return Some((id, Observation::Undecided));
+            }
+            Status::Damaged => ("Damaged", "has a damaged file system".into()),
             Status::Degraded => ("Degraded", "has only one good copy".into()),
             Status::Waiting(node) => ("Waiting", format!("cannot be used until its copy on {node} is back")),
         };
 
         let summary = format!("The replicated volume of {claim} {state}. See 'skein doctor'.");
-        let has_lost_node = record.replicas().iter().any(|replica| self.is_dead_or_removed(&replica.node));
+        let has_lost_node =
+            record.replicas().iter().any(|replica| self.node_state(&replica.node) == NodeState::Down);
+        let has_damage = record.replicas().iter().any(|replica| replica.damage.is_some());
 
         Some(entry(
             id,
             reason,
             &summary,
-            if has_lost_node { Observation::Problem } else { Observation::Tentative },
+            if has_lost_node || has_damage { Observation::Problem } else { Observation::Tentative },
         ))
     }
 }
@@ -207,6 +213,7 @@ fn summarize_node(node: &Object) -> Option<NodeSummary> {
     Some(NodeSummary {
         name: node.name().into(),
         health: Health::of(node),
+        state: health::node_state(Some(node)),
         unfit: Cause::of(node),
         start_failure: fitness::start_failure(node).map(String::from),
     })
@@ -227,7 +234,7 @@ fn summarize_secret(secret: &Object) -> Option<SecretSummary> {
     })
 }
 
-fn observe_node(NodeSummary { name, health, unfit, start_failure }: &NodeSummary) -> Vec<Entry> {
+fn observe_node(NodeSummary { name, health, unfit, start_failure, .. }: &NodeSummary) -> Vec<Entry> {
     let id = |alert_name| AlertId { name: alert_name, subject: format!("node/{name}") };
 
     let down = match (health, unfit) {

@@ -206,6 +206,17 @@ fn check_volume_is_local(volume: &Object, claim: &str, node: &str) -> Result<(),
     }
 }
 
+/// Whether one of the pod's replicated volumes is not available on this node. That is no error in its spec.
+pub fn awaits_replicated_volume(objects: &Objects, pod: &Object) -> bool {
+    let view = objects.store.view();
+    let claims = claim_names(pod);
+    let volumes = claims.iter().filter_map(|claim| bound_volume(&view, pod.namespace(), claim).ok());
+
+    volumes
+        .filter(replication::is_replicated)
+        .any(|volume| replicated::data_path(&objects.keys.cluster, &volume).is_err())
+}
+
 pub fn is_mounted_by(pod: &Object, claim: &str) -> bool {
     claim_names(pod).iter().any(|name| name == claim)
 }

@@ -119,8 +119,7 @@ fn replication_status(volume: &ReplicatedVolume, claim: &Object) -> Value {
     });
 
     let resize_error = api::replication::resize_error(claim);
-    let mut problems = record.problems();
-    problems.extend(volume.down_nodes.iter().map(|node| format!("{node} is down")));
+    let mut problems = volume.problems();
     problems.extend(resize_error.map(String::from));
 
     let mut status = json!({

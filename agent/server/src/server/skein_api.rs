@@ -378,6 +378,7 @@ async fn dispatch(
         Endpoint::PromoteVolume(volume) => {
             replicated::promote(objects, volume, read_json(request).await?).await
         }
+        Endpoint::RepairVolume(volume) => replicated::repair(objects, volume).await,
         Endpoint::CancelVolumePromotion(volume) => replicated::cancel_promotion(objects, volume).await,
 
         Endpoint::ListNetworks => docker::list_networks(context(""), &query).await,

@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 /// Each program with its Debian package.
-const PROGRAMS: [(&str, &str); 9] = [
+const PROGRAMS: [(&str, &str); 10] = [
     ("drbdadm", "drbd-utils"),
     ("drbdsetup", "drbd-utils"),
     ("drbdmeta", "drbd-utils"),
     ("mkfs.ext4", "e2fsprogs"),
+    ("e2fsck", "e2fsprogs"),
     ("resize2fs", "e2fsprogs"),
     ("fsfreeze", "util-linux"),
     ("losetup", "mount"),

@@ -3,6 +3,8 @@
 //! What it must remember is in the volume's runtime directory, which a reboot empties together with the kernel's
 //! state.
 
+mod health;
+
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -82,6 +84,14 @@ impl Engine {
         self.directory.join("may-promote")
     }
 
+    fn noted_writes_file(&self) -> PathBuf {
+        self.directory.join("writes-before-join")
+    }
+
+    pub fn noted_writes(&self) -> io::Result<Option<u64>> {
+        small_files::read_json(&self.noted_writes_file())
+    }
+
     fn saved_attachment(&self) -> io::Result<Option<Attachment>> {
         small_files::read_json(&self.attachment_file())
     }
@@ -124,6 +134,7 @@ impl Engine {
         let devices = run_job(files::Open(location.directory.clone())).await?;
 
         small_files::create_private_dir(&self.directory)?;
+        small_files::remove_file(&self.noted_writes_file())?;
         fs::create_dir_all(DRBD_RUN_DIRECTORY)?;
         let attachment = Attachment { directory: location.directory.clone(), port: location.port, devices };
         small_files::write_json(&self.attachment_file(), &attachment)?;
@@ -131,11 +142,7 @@ impl Engine {
 
         self.drbdadm(&["new-resource"]).await?;
         self.drbdadm_on_device(&["new-minor"]).await?;
-
-        // DRBD 8.4 never completes a flush that is in flight when it suspends I/O, and only a reboot frees the device
-        // then. With this setting the kernel sends it none. None is needed, because the data file is synchronous.
-        fs::write(format!("/sys/block/drbd{}/queue/write_cache", location.port), "write through")?;
-
+        file_system::disable_flushes(location.port)?;
         self.drbdadm(&["attach"]).await
     }
 
@@ -150,6 +157,10 @@ impl Engine {
         };
 
         small_files::replace(&self.configuration_file(), configuration.render()?.as_bytes(), 0o600)
+    }
+
+    pub fn note_writes(&self, writes: u64) -> io::Result<()> {
+        small_files::write_json(&self.noted_writes_file(), &writes)
     }
 
     pub async fn connect(&self, endpoints: &Endpoints, discards: bool) -> io::Result<()> {
@@ -249,11 +260,6 @@ impl Engine {
 
         check_device_size(minor, size)?;
         run_job(file_system::Format { minor, scratch: self.directory.join("initial") }).await
-    }
-
-    pub async fn mount(&self) -> io::Result<()> {
-        run_job(file_system::Mount { minor: self.attachment()?.port, mount_point: self.mount_point.clone() })
-            .await
     }
 
     pub async fn unmount(&self) -> io::Result<()> {

@@ -3,6 +3,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -12,14 +13,51 @@ use runtime::helper::{Job, child};
 use serde::{Deserialize, Serialize};
 
 use super::commands::{command, run_blocking};
+use super::settings;
 
-const EXT4_MAGIC: [u8; 2] = [0x53, 0xef];
-const EXT4_MAGIC_OFFSET: u64 = 1080;
-/// The files of a copy begin as zeros, so the inode tables need no initialization.
-const MOUNT_OPTIONS: &str = "noinit_itable,errors=remount-ro";
+/// The files of a copy begin as zeros, so the inode tables need no initialization. For `nobarrier`, see
+/// [`disable_flushes`].
+const MOUNT_OPTIONS: &str = "noinit_itable,nobarrier,errors=remount-ro";
+/// A volume changes nodes, so it must not get the newer defaults of one node's e2fsprogs. These are those of 1.46.
+const FEATURES: &str = "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg,sparse_super,\
+                        large_file,huge_file,dir_nlink,extra_isize,metadata_csum";
 
 pub fn device_path(minor: u16) -> PathBuf {
     format!("/dev/drbd{minor}").into()
+}
+
+/// DRBD 8.4 never completes a flush that is in flight when it suspends I/O, and only a reboot frees the device then.
+/// None is needed, because the data file is synchronous.
+///
+/// This is for programs that sync the device itself. Newer kernels undo it whenever the copy attaches or connects, so a
+/// mount relies on `nobarrier` instead. The device must be idle: the call would wait for suspended I/O.
+pub(super) fn disable_flushes(minor: u16) -> io::Result<()> {
+    settings::set(&device_path(minor), "queue/write_cache", "write through")
+}
+
+/// The block in which ext4 describes itself.
+struct Superblock([u8; 1024]);
+
+impl Superblock {
+    const OFFSET: u64 = 1024;
+    const MAGIC: Range<usize> = 0x38..0x3a;
+    const STATE: usize = 0x3a;
+    const STATE_HAS_ERRORS: u8 = 2;
+    const ERROR_COUNT: Range<usize> = 0x194..0x198;
+
+    fn read(device: &Path) -> io::Result<Superblock> {
+        let mut bytes = [0; 1024];
+        File::open(device)?.read_exact_at(&mut bytes, Self::OFFSET)?;
+        Ok(Superblock(bytes))
+    }
+
+    fn exists(&self) -> bool {
+        self.0[Self::MAGIC] == [0x53, 0xef]
+    }
+
+    fn records_errors(&self) -> bool {
+        self.0[Self::STATE] & Self::STATE_HAS_ERRORS != 0 || self.0[Self::ERROR_COUNT] != [0; 4]
+    }
 }
 
 /// Creates a file system with an empty data directory, unless the device has one.
@@ -42,23 +80,31 @@ impl Job for Format {
         let device = device_path(self.minor);
 
         // mkfs writes the superblock last, so an interrupted run leaves none.
-        let mut magic = [0; 2];
-        File::open(&device)?.read_exact_at(&mut magic, EXT4_MAGIC_OFFSET)?;
-        if magic == EXT4_MAGIC {
+        if Superblock::read(&device)?.exists() {
             return Ok(());
         }
 
-        // It is writable by all, like the directory of a local volume.
-        let data = self.scratch.join(DATA_DIRECTORY);
-        fs::create_dir_all(&data)?;
-        fs::set_permissions(&data, Permissions::from_mode(0o777))?;
-
-        let options = "nodiscard,lazy_itable_init=1,lazy_journal_init=1";
-        let mut format =
-            command("mkfs.ext4", ["-q", "-F", "-b", "4096", "-I", "256", "-m", "0", "-E", options, "-d"]);
-        format.arg(&self.scratch).arg(device);
-        child::with_long_timeout(|| run_blocking(format)).map(drop)
+        disable_flushes(self.minor)?;
+        child::with_long_timeout(|| format(&device, &self.scratch))
     }
+}
+
+fn format(device: &Path, scratch: &Path) -> io::Result<()> {
+    // It is writable by all, like the directory of a local volume.
+    let data = scratch.join(DATA_DIRECTORY);
+    fs::create_dir_all(&data)?;
+    fs::set_permissions(&data, Permissions::from_mode(0o777))?;
+
+    let mut mkfs = command("mkfs.ext4", ["-q", "-F", "-b", "4096", "-I", "256", "-m", "0", "-O", FEATURES]);
+    mkfs.args(["-E", "nodiscard,lazy_itable_init=1,lazy_journal_init=1", "-d"]).arg(scratch).arg(device);
+    run_blocking(mkfs).map(drop)
+}
+
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+pub enum MountOutcome {
+    Mounted,
+    /// The file system records errors, and was not mounted.
+    NeedsCheck,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -69,25 +115,56 @@ pub struct Mount {
 
 impl Job for Mount {
     const NAME: &'static str = "mount-volume";
-    type Output = ();
+    type Output = MountOutcome;
 
     fn subject(&self) -> String {
         device_path(self.minor).display().to_string()
     }
 
-    fn run(self) -> io::Result<()> {
+    fn run(self) -> io::Result<MountOutcome> {
         child::with_long_timeout(|| {
             // The previous agent's helper may still be blocked in the same call.
             let lock = File::open(self.mount_point.parent().unwrap_or(Path::new("/")))?;
             lock.lock()?;
             if replicated::mounts(self.minor, None)?.iter().any(runtime::DeviceMount::is_whole) {
-                return Ok(());
+                return Ok(MountOutcome::Mounted);
+            }
+            if Superblock::read(&device_path(self.minor))?.records_errors() {
+                return Ok(MountOutcome::NeedsCheck);
             }
 
             fs::create_dir_all(&self.mount_point)?;
-            let device = device_path(self.minor);
-            Ok(mount(Some(&device), &self.mount_point, Some("ext4"), MsFlags::empty(), Some(MOUNT_OPTIONS))?)
+            self.apply(MsFlags::empty())?;
+            Ok(MountOutcome::Mounted)
         })
+    }
+}
+
+impl Mount {
+    fn apply(&self, flags: MsFlags) -> io::Result<()> {
+        mount(Some(&device_path(self.minor)), &self.mount_point, Some("ext4"), flags, Some(MOUNT_OPTIONS))?;
+
+        if settings::has_barriers(self.minor)? {
+            return Err(settings::not_applied("the mount option nobarrier"));
+        }
+        Ok(())
+    }
+}
+
+/// Gives a mount the current options.
+#[derive(Serialize, Deserialize)]
+pub struct Remount(pub Mount);
+
+impl Job for Remount {
+    const NAME: &'static str = "remount-volume";
+    type Output = ();
+
+    fn subject(&self) -> String {
+        self.0.subject()
+    }
+
+    fn run(self) -> io::Result<()> {
+        child::with_long_timeout(|| self.0.apply(MsFlags::MS_REMOUNT))
     }
 }
 

@@ -16,6 +16,7 @@ use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use serde::{Deserialize, Serialize};
 
 use super::commands::{command, run_blocking};
+use super::settings;
 
 const DATA: &str = "data";
 const METADATA: &str = "metadata";
@@ -172,6 +173,10 @@ fn make_synchronous(path: &Path) -> io::Result<()> {
 
     let file = File::open(path)?;
     ioctl_setflags(&file, ioctl_getflags(&file)? | IFlags::SYNC)?;
+    if !ioctl_getflags(&file)?.contains(IFlags::SYNC) {
+        return Err(settings::not_applied(&format!("the attribute S of {}", path.display())));
+    }
+
     file.sync_all()
 }
 
@@ -192,8 +197,7 @@ fn attach_loop_device(file: &Path, sector_bytes: u32) -> io::Result<PathBuf> {
     let device = PathBuf::from(run_blocking(setup)?.trim());
 
     // A trim would punch holes into the file, and give away the space that is reserved for it.
-    let name = device.file_name().unwrap_or_default();
-    fs::write(Path::new("/sys/block").join(name).join("queue/discard_max_bytes"), "0")?;
+    settings::set(&device, "queue/discard_max_bytes", "0")?;
     Ok(device)
 }
 

@@ -28,8 +28,9 @@ pub fn parse(output: &str, resource: &str) -> io::Result<Option<Device>> {
         Some(device) => disk(required(device, "disk")?)?,
         None => Disk::Diskless,
     };
+    let size_kib = device.as_ref().and_then(|device| number(device, "size")).unwrap_or(0);
     let link = match object("connection") {
-        Some(connection) => link(&connection, object("peer-device"), device)?,
+        Some(connection) => link(&connection, object("peer-device"), size_kib)?,
         None => Link::StandAlone,
     };
 
@@ -38,6 +39,8 @@ pub fn parse(output: &str, resource: &str) -> io::Result<Option<Device>> {
         disk,
         link,
         is_suspended: required(&resource_fields, "suspended")? != "no",
+        size: size_kib.saturating_mul(1024),
+        writes: device.and_then(|device| number(&device, "written")),
     }))
 }
 
@@ -51,7 +54,11 @@ fn required<'a>(fields: &Fields<'a>, key: &str) -> io::Result<&'a str> {
     fields.get(key).copied().ok_or_else(|| io::Error::other(format!("the status of DRBD lacks '{key}'")))
 }
 
-fn link(connection: &Fields<'_>, peer: Option<Fields<'_>>, device: Option<Fields<'_>>) -> io::Result<Link> {
+fn number(fields: &Fields<'_>, key: &str) -> Option<u64> {
+    fields.get(key)?.parse().ok()
+}
+
+fn link(connection: &Fields<'_>, peer: Option<Fields<'_>>, size: u64) -> io::Result<Link> {
     if required(connection, "connection")? == "StandAlone" {
         return Ok(Link::StandAlone);
     }
@@ -62,8 +69,6 @@ fn link(connection: &Fields<'_>, peer: Option<Fields<'_>>, device: Option<Fields
         return Ok(Link::Connecting);
     }
 
-    let number = |fields: &Fields<'_>, key| fields.get(key).and_then(|text| text.parse::<u64>().ok());
-    let size = device.and_then(|device| number(&device, "size")).unwrap_or(0);
     let missing = number(&peer, "out-of-sync").unwrap_or(size);
     let synced = u128::from(size.saturating_sub(missing));
     let percent = (synced * 100).checked_div(u128::from(size)).unwrap_or(0).min(99);
@@ -114,6 +119,8 @@ exists -
             disk: Disk::UpToDate,
             link: Link::Connected(peer),
             is_suspended: false,
+            size: 64 << 20,
+            writes: Some(0),
         };
 
         assert_eq!(parse(SYNCING, "v").unwrap(), Some(expected));

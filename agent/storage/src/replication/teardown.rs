@@ -60,14 +60,7 @@ async fn release(engine: &Engine) -> io::Result<()> {
 /// Returns whether the device is gone.
 async fn step(engine: &Engine) -> io::Result<bool> {
     let Some(device) = engine.observe().await? else { return engine.clean_up().await.map(|()| true) };
-    let facts = Facts {
-        node: "",
-        store: "",
-        device: Some(device),
-        is_mounted: engine.is_mounted()?,
-        is_in_use: false,
-        is_peer_dead: false,
-    };
+    let facts = Facts { device: Some(device), is_mounted: engine.is_mounted()?, ..Facts::default() };
 
     for action in roles::plan_shutdown(&facts) {
         match action {

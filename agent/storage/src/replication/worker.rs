@@ -19,6 +19,7 @@ use api::replication::{self, Record};
 use api::typed::{Node, PersistentVolume, Pod};
 use api::{Object, keys};
 use control::health::Health;
+use control::replication::connecting::{Attempt, Timer};
 use control::replication::roles::{self, Action};
 use control::replication::{Device, Disk, Facts, Link};
 use raft_store::{Revision, View};
@@ -115,6 +116,7 @@ impl Worker<'_> {
         let store = &self.host.cluster.store;
         let mut changes = store.subscribe().key(self.key()).kinds(&[Node::KIND]).membership();
         let mut retries = Retries::default();
+        let mut timer = Timer::default();
 
         loop {
             // Without a quorum nothing can be decided, and a node whose store is full or hangs changes no role.
@@ -124,7 +126,7 @@ impl Worker<'_> {
                 continue;
             };
 
-            let (snapshot, facts) = match self.observe(view).await {
+            let (snapshot, mut facts) = match self.observe(view).await {
                 Ok(observation) => observation,
                 Err(error) => {
                     let stored = self.read_record(&changes.view());
@@ -134,6 +136,7 @@ impl Worker<'_> {
             };
             self.snapshots.send_replace(Some(snapshot.clone()));
             retries.observe(snapshot.device, snapshot.record().is_some_and(Record::is_redundant));
+            facts.attempt = timer.observe(clock::millis(), snapshot.record(), &facts);
 
             let actions = roles::plan(snapshot.record(), &facts);
             let is_involved = snapshot.record().is_some_and(|record| record.involves(self.node()));
@@ -146,10 +149,10 @@ impl Worker<'_> {
                 }
             } else {
                 retries.settle();
-                if self.report_problem(snapshot.stored.as_ref(), retries.problem()).await
-                    == Progress::Continued
-                {
-                    self.wait_for_change(&snapshot, &mut changes).await;
+
+                let problem = retries.problem().or(facts.attempt.problem());
+                if self.report_problem(snapshot.stored.as_ref(), problem).await == Progress::Continued {
+                    self.wait_for_change(&snapshot, &mut changes, timer.next_change_ms(facts.attempt)).await;
                 }
                 Ok(())
             };
@@ -195,7 +198,7 @@ impl Worker<'_> {
     }
 
     fn is_peer_dead(&self, view: &View, record: &Record) -> bool {
-        let Some(peer) = record.peer_of(self.node()) else { return false };
+        let peer = control::replication::watched_peer(record, self.node());
         let node =
             view.get(keys::object(Node::KIND, "", &peer.node).as_bytes()).and_then(store::shared_object);
         node.is_none_or(|node| Health::of(&node) == Health::Dead)
@@ -218,10 +221,17 @@ impl Worker<'_> {
             is_mounted: self.engine.is_mounted()?,
             is_in_use: snapshot.is_in_use,
             is_peer_dead: snapshot.is_peer_dead,
+            attempt: Attempt::default(),
+            noted_writes: self.engine.noted_writes()?,
         })
     }
 
-    async fn wait_for_change(&self, snapshot: &Snapshot, changes: &mut Subscription) {
+    async fn wait_for_change(
+        &self,
+        snapshot: &Snapshot,
+        changes: &mut Subscription,
+        deadline_ms: Option<u64>,
+    ) {
         let is_outdated = |view: &View| {
             let revision = view.get(self.key().as_bytes()).map(|entry| entry.mod_revision().0);
             snapshot.stored.as_ref().is_none_or(|stored| {
@@ -232,12 +242,14 @@ impl Worker<'_> {
 
         let is_syncing = snapshot.device.and_then(|device| device.peer()?.sync_percent).is_some();
         let is_waiting = awaits_handover(snapshot.record(), snapshot.device);
+        let timeout = Duration::from_millis(deadline_ms.unwrap_or(0).saturating_sub(clock::millis()));
 
         tokio::select! {
             Ok(_) = changes.wait_for(is_outdated) => {}
             () = self.wake.notified() => {}
             () = tokio::time::sleep(POLL_INTERVAL), if is_waiting => {}
             () = tokio::time::sleep(SYNC_POLL_INTERVAL), if is_syncing => {}
+            () = tokio::time::sleep(timeout), if deadline_ms.is_some() => {}
         }
     }
 
@@ -271,6 +283,7 @@ impl Worker<'_> {
             Action::CreateMissingFiles => engine.create_files(&self.location(snapshot)?, false).await,
             Action::RemoveFiles => volumes::run_job(files::Remove(self.location(snapshot)?.directory)).await,
             Action::Attach => self.attach(snapshot).await,
+            Action::NoteWrites(writes) => engine.note_writes(*writes),
             Action::Connect => self.connect(snapshot.stored()?, false).await,
             Action::ConnectDiscarding => self.connect(snapshot.stored()?, true).await,
             Action::Disconnect if is_stand_alone => Ok(()),
@@ -355,10 +368,7 @@ impl Worker<'_> {
     /// Is interrupted if the record had to change.
     async fn report_problem(&self, stored: Option<&StoredRecord>, problem: Option<String>) -> Progress {
         let Some(stored) = stored else { return Progress::Continued };
-        let mut record = stored.record.clone();
-        if let Some(own) = record.replica_on_mut(self.node()) {
-            own.problem = problem;
-        }
+        let record = control::replication::with_problem(&stored.record, self.node(), problem);
         if record == stored.record {
             return Progress::Continued;
         }

@@ -41,7 +41,7 @@ export function diagnosed(state: Health, diagnosis?: Diagnosis): Health {
 
 export const controllerOf = ({ metadata }: ApiObject) => metadata.ownerReferences?.find((owner) => owner.controller);
 
-function condition(object: { status?: { conditions?: Condition[] } }, type: string, status: string) {
+export function condition(object: { status?: { conditions?: Condition[] } }, type: string, status: string) {
   return object.status?.conditions?.find((one) => one.type === type && one.status === status);
 }
 

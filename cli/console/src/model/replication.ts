@@ -1,13 +1,14 @@
 // The record and status of a replicated volume. This mirrors `api::replication::Status`.
 
-import type { Volume } from "../api/types";
-import type { Health, Tone } from "./health";
+import type { Node, Volume } from "../api/types";
+import { condition, type Health, type Tone } from "./health";
 
 interface Replica {
   node: string;
   state: string;
   problem?: string;
   storageProblem?: string;
+  damage?: "FileSystem" | "DeletedFiles";
 }
 
 export interface ReplicationRecord {
@@ -16,6 +17,19 @@ export interface ReplicationRecord {
   fileSystemSize: number;
   request?: unknown;
   syncPercent?: number;
+  repair?: { outcome?: unknown };
+}
+
+export type CopyNodeState = "working" | "impaired" | "down";
+
+/** What a node can do for its copy. This mirrors `control::health::node_state`. */
+export function copyNodeState(node: Node): CopyNodeState {
+  const unknown = condition(node, "Ready", "Unknown");
+  if (unknown) return unknown.reason === "AgentAway" ? "impaired" : "down";
+
+  const isExempt = node.metadata.annotations?.["skein.dev/fitness-checks"] === "false";
+  const cannotStartPods = !isExempt && condition(node, "CannotStartPods", "True") !== undefined;
+  return cannotStartPods || condition(node, "Unfit", "True") ? "impaired" : "working";
 }
 
 /** Undefined if the volume is not replicated, or has no valid record. */
@@ -38,21 +52,31 @@ function problemsOf({ primary, secondary }: ReplicationRecord) {
   );
 }
 
-/** `isDown` tells whether a node is dead or no longer a member. The reason lists the problems. */
-export function replicationHealth(record: ReplicationRecord, isDown: (node: string) => boolean): Health {
-  const { primary, secondary, request, syncPercent } = record;
-  const downNodes = [primary.node, secondary.node].filter(isDown);
-  const problems = [...problemsOf(record), ...downNodes.map((node) => `${node} is down`)];
+/** The reason lists the problems. */
+export function replicationHealth(record: ReplicationRecord, stateOf: (node: string) => CopyNodeState): Health {
+  const { primary, secondary, request, syncPercent, repair } = record;
+  const isDown = (node: string) => stateOf(node) === "down";
+
+  const problems = problemsOf(record);
+  for (const { node } of [primary, secondary]) {
+    if (isDown(node)) problems.push(`${node} is down`);
+    if (stateOf(node) === "impaired") problems.push(`${node} could not continue alone`);
+  }
   const health = (tone: Tone, label: string) => ({ tone, label, reason: problems.join("; ") || undefined });
 
   const isMissing = ({ node, problem }: Replica) => isDown(node) || problem !== undefined;
-  const isSecondaryGood = secondary.state === "InSync" && !isMissing(secondary);
+  const isGood = (copy: Replica) => copy.state === "InSync" && !isMissing(copy) && stateOf(copy.node) === "working";
+  const isSecondaryGood = isGood(secondary);
+  const hasDeletedFiles = [primary, secondary].some(({ damage }) => damage === "DeletedFiles");
+  const isSuspended = stateOf(primary.node) === "impaired" && isDown(secondary.node) && secondary.state === "InSync";
 
   if (request === "delete" || request === "release") return health("idle", "Deleting");
-  if (isMissing(primary) && !isSecondaryGood) return health("bad", `Waiting for ${primary.node}`);
+  if (isSuspended || (isMissing(primary) && !isSecondaryGood)) return health("bad", `Waiting for ${primary.node}`);
   if (record.fileSystemSize === 0 && !isMissing(secondary)) return health("busy", "Creating");
+  if (primary.state === "InSync" && repair && repair.outcome === undefined) return health("busy", "Repairing");
+  if (primary.damage === "FileSystem") return health("bad", "Damaged");
   if (!isMissing(secondary) && syncPercent !== undefined) return health("busy", `Syncing ${syncPercent}%`);
   if (primary.state !== "InSync" && !isSecondaryGood) return health("bad", `Waiting for ${secondary.node}`);
-  if (primary.state === "InSync" && !isMissing(primary) && isSecondaryGood) return health("good", "Healthy");
+  if (isGood(primary) && isSecondaryGood && !hasDeletedFiles) return health("good", "Healthy");
   return health("warn", "Degraded");
 }

@@ -5,8 +5,8 @@ import { useProblems } from "../api/diagnosis";
 import { CLAIMS, NODES, VOLUMES } from "../api/resources";
 import type { Claim, Pod, Volume } from "../api/types";
 import { quantity } from "../model/format";
-import { diagnosed, type Health, nodeState, type Tone } from "../model/health";
-import { recordOf, replicationHealth, type ReplicationRecord } from "../model/replication";
+import { diagnosed, type Health, type Tone } from "../model/health";
+import { copyNodeState, recordOf, replicationHealth, type ReplicationRecord } from "../model/replication";
 import { type Route, scope } from "../router";
 import { useStore } from "../store";
 import { Link, Note, Page } from "../ui/basics";
@@ -42,11 +42,12 @@ function nodeColumn(title: string, node: (row: Replicated) => string): Column<Re
 
 function ReplicatedVolumes({ source }: { source: Snapshot<Replicated> }) {
   const nodes = useCollection(NODES);
-  const isDown = (name: string) => {
+  const stateOf = (name: string) => {
     const node = nodes.items.find(({ metadata }) => metadata.name === name);
-    return node ? nodeState(node).label === "Down" : nodes.state === "live";
+    if (node) return copyNodeState(node);
+    return nodes.state === "live" ? "down" : "working";
   };
-  const healthOf = ({ record }: Replicated) => replicationHealth(record, isDown);
+  const healthOf = ({ record }: Replicated) => replicationHealth(record, stateOf);
   const titleOf = ({ volume }: Replicated) => claimOf(volume) || volume.metadata.name;
 
   return (

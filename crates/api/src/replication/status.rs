@@ -2,7 +2,28 @@
 
 use std::fmt;
 
-use super::{Record, ReplicaState};
+use super::{Damage, Record, Replica, ReplicaState};
+
+/// What a node can do for its copy. `control::health::node_state` is the only definition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NodeState {
+    /// It can take the volume over, and run its pods.
+    Working,
+    /// Its kernel may still replicate, but its agent is down, or it is unfit or cannot start pods.
+    Impaired,
+    /// It is dead, or no longer a member.
+    Down,
+}
+
+impl Replica {
+    /// Whether the volume could continue with only this copy.
+    pub fn can_continue_alone(&self, node: NodeState) -> bool {
+        match node {
+            NodeState::Working => self.is_usable(),
+            NodeState::Impaired | NodeState::Down => false,
+        }
+    }
+}
 
 /// The state of a replicated volume, as lists show it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,28 +36,43 @@ pub enum Status {
     Degraded,
     /// It cannot be used until this node's copy is back, because that may have the newest data.
     Waiting(String),
+    /// Its file system has errors, or cannot be mounted.
+    Damaged,
+    Repairing,
     Deleting,
 }
 
 impl Status {
-    /// `is_down` tells whether a node is dead or no longer a member.
-    pub fn of(record: &Record, is_down: impl Fn(&str) -> bool) -> Status {
+    pub fn of(record: &Record, state_of: impl Fn(&str) -> NodeState) -> Status {
         let Record { primary, secondary, .. } = record;
-        let is_primary_missing = is_down(&primary.node) || primary.problem.is_some();
-        let is_secondary_missing = is_down(&secondary.node) || secondary.problem.is_some();
-        let is_secondary_good = secondary.state == ReplicaState::InSync && !is_secondary_missing;
+        let primary_node = state_of(&primary.node);
+        let secondary_node = state_of(&secondary.node);
+
+        let is_primary_missing = primary_node == NodeState::Down || primary.problem.is_some();
+        let is_secondary_missing = secondary_node == NodeState::Down || secondary.problem.is_some();
+        let is_secondary_good = secondary.can_continue_alone(secondary_node);
+        let has_deleted_files = primary.has_deleted_files() || secondary.has_deleted_files();
+
+        // Writes are suspended until the primary's agent has recorded the loss of the secondary.
+        let is_suspended = primary_node == NodeState::Impaired
+            && secondary_node == NodeState::Down
+            && secondary.state == ReplicaState::InSync;
 
         if record.is_ending() {
             Status::Deleting
-        } else if is_primary_missing && !is_secondary_good {
+        } else if is_suspended || (is_primary_missing && !is_secondary_good) {
             Status::Waiting(primary.node.clone())
         } else if !record.is_formatted() && !is_secondary_missing {
             Status::Creating
+        } else if primary.state == ReplicaState::InSync && record.pending_repair().is_some() {
+            Status::Repairing
+        } else if primary.damage == Some(Damage::FileSystem) {
+            Status::Damaged
         } else if !is_secondary_missing && let Some(percent) = record.sync_percent {
             Status::Syncing(percent)
         } else if primary.state != ReplicaState::InSync && !is_secondary_good {
             Status::Waiting(secondary.node.clone())
-        } else if record.is_redundant() && !is_primary_missing && !is_secondary_missing {
+        } else if primary.can_continue_alone(primary_node) && is_secondary_good && !has_deleted_files {
             Status::Healthy
         } else {
             Status::Degraded
@@ -52,6 +88,8 @@ impl fmt::Display for Status {
             Status::Syncing(percent) => write!(f, "Syncing {percent}%"),
             Status::Degraded => f.write_str("Degraded"),
             Status::Waiting(node) => write!(f, "Waiting for {node}"),
+            Status::Damaged => f.write_str("Damaged"),
+            Status::Repairing => f.write_str("Repairing"),
             Status::Deleting => f.write_str("Deleting"),
         }
     }
@@ -74,26 +112,46 @@ impl Record {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use NodeState::{Down, Impaired, Working};
     use ReplicaState::{InSync, Joining, Stale, Unverified};
+
+    fn record(primary: ReplicaState, secondary: ReplicaState) -> Record {
+        let mut record = Record::new(0, 1, "a", "b");
+        record.file_system_size = 1;
+        record.primary.state = primary;
+        record.secondary.state = secondary;
+
+        record
+    }
 
     #[test]
     fn status_names_the_node_that_is_waited_for() {
         let cases = [
-            (InSync, InSync, "", "Healthy"),
-            (InSync, InSync, "a", "Degraded"),
-            (InSync, Stale, "b", "Degraded"),
-            (InSync, Stale, "a", "Waiting for a"),
-            (Unverified, Joining, "b", "Waiting for b"),
-            (InSync, Unverified, "a", "Waiting for a"),
+            (InSync, InSync, Working, Working, "Healthy"),
+            (InSync, InSync, Down, Working, "Degraded"),
+            (InSync, InSync, Impaired, Working, "Degraded"),
+            (InSync, InSync, Working, Impaired, "Degraded"),
+            (InSync, InSync, Down, Impaired, "Waiting for a"),
+            (InSync, InSync, Impaired, Down, "Waiting for a"),
+            (InSync, Stale, Working, Down, "Degraded"),
+            (InSync, Stale, Down, Working, "Waiting for a"),
+            (Unverified, Joining, Working, Down, "Waiting for b"),
+            (InSync, Unverified, Down, Working, "Waiting for a"),
         ];
 
-        for (primary, secondary, down_node, expected) in cases {
-            let mut record = Record::new(0, 1, "a", "b");
-            record.file_system_size = 1;
-            record.primary.state = primary;
-            record.secondary.state = secondary;
-
-            assert_eq!(Status::of(&record, |node| node == down_node).to_string(), expected);
+        for (primary, secondary, a, b, expected) in cases {
+            let status = Status::of(&record(primary, secondary), |node| if node == "a" { a } else { b });
+            assert_eq!(status.to_string(), expected);
         }
+    }
+
+    #[test]
+    fn damage_is_not_healthy() {
+        let mut record = record(InSync, InSync);
+        record.secondary.damage = Some(Damage::DeletedFiles);
+        assert_eq!(Status::of(&record, |_| Working), Status::Degraded);
+
+        record.primary.damage = Some(Damage::FileSystem);
+        assert_eq!(Status::of(&record, |_| Working), Status::Damaged);
     }
 }

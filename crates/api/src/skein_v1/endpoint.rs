@@ -232,6 +232,7 @@ endpoints! {
     ClearVolumeDestination(volume) = DELETE ["replicated-volumes", volume, "destination"];
     PromoteVolume(volume) = POST ["replicated-volumes", volume, "promote"];
     CancelVolumePromotion(volume) = DELETE ["replicated-volumes", volume, "promote"];
+    RepairVolume(volume) = POST ["replicated-volumes", volume, "repair"];
 
     // Networks.
     ListNetworks = GET ["networks"];

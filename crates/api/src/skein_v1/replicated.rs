@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::replication::{Record, Status};
+use crate::replication::{NodeState, Record, Status};
 
 /// An item of `GET /replicated-volumes`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,9 +14,12 @@ pub struct ReplicatedVolume {
     #[serde(default)]
     pub claim: Option<ClaimName>,
     pub record: Record,
-    /// Those of its two nodes that are dead or no longer members.
+    /// Those of its two nodes that are dead or no longer members, and likewise the node of a pending promotion.
     #[serde(default)]
     pub down_nodes: Vec<String>,
+    /// Those that are up, but could not take the volume over.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub impaired_nodes: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,12 +29,53 @@ pub struct ClaimName {
 }
 
 impl ReplicatedVolume {
+    /// Without its claim.
+    pub fn new(name: &str, record: Record, state_of: impl Fn(&str) -> NodeState) -> ReplicatedVolume {
+        let current_nodes = record.replicas().map(|replica| replica.node.as_str());
+        let retired_node = record.pending_promotion().filter(|node| !current_nodes.contains(node));
+
+        let mut down_nodes = Vec::new();
+        let mut impaired_nodes = Vec::new();
+        for node in current_nodes.into_iter().chain(retired_node) {
+            match state_of(node) {
+                NodeState::Working => {}
+                NodeState::Impaired => impaired_nodes.push(node.into()),
+                NodeState::Down => down_nodes.push(node.into()),
+            }
+        }
+
+        ReplicatedVolume { volume: name.into(), claim: None, record, down_nodes, impaired_nodes }
+    }
+
+    pub fn node_state(&self, node: &str) -> NodeState {
+        if self.is_down(node) {
+            NodeState::Down
+        } else if self.impaired_nodes.iter().any(|impaired_node| impaired_node == node) {
+            NodeState::Impaired
+        } else {
+            NodeState::Working
+        }
+    }
+
     pub fn is_down(&self, node: &str) -> bool {
         self.down_nodes.iter().any(|down_node| down_node == node)
     }
 
     pub fn status(&self) -> Status {
-        Status::of(&self.record, |node| self.is_down(node))
+        Status::of(&self.record, |node| self.node_state(node))
+    }
+
+    /// What is wrong with the copies, and with their nodes.
+    pub fn problems(&self) -> Vec<String> {
+        let mut problems = self.record.problems();
+        for node in &self.down_nodes {
+            problems.push(format!("{node} is down"));
+        }
+        for node in &self.impaired_nodes {
+            problems.push(format!("{node} could not continue alone: see 'skein why node/{node}'"));
+        }
+
+        problems
     }
 
     pub fn has_claim(&self, namespace: &str, name: &str) -> bool {
@@ -53,11 +97,7 @@ impl ReplicatedVolume {
             return None;
         }
 
-        Some(UnhealthyVolume {
-            name: self.title(),
-            status: status.to_string(),
-            problems: self.record.problems(),
-        })
+        Some(UnhealthyVolume { name: self.title(), status: status.to_string(), problems: self.problems() })
     }
 }
 

@@ -3,23 +3,24 @@
 //! Such a pod is abandoned only after its volumes have another primary. `volumes::replicated` requests that.
 
 use api::Object;
-use api::replication::{Record, ReplicaState, Request};
+use api::replication::{NodeState, Record, Request};
 
 use super::failover::{Decision, Reason};
 use super::grace;
 use crate::cache::Cache;
 use crate::fencing::{self, policy};
-use crate::health::Health;
+use crate::health::{self, Health};
 use crate::pod::PodInfo;
 use crate::step::Context;
 
 /// Whether the secondary could continue without the primary.
 pub fn has_standby(cache: &Cache, record: &Record) -> bool {
     let secondary = &record.secondary;
-    record.is_confirmed
-        && secondary.state == ReplicaState::InSync
-        && secondary.problem.is_none()
-        && !super::is_unreachable(cache, &secondary.node)
+    record.is_confirmed && secondary.can_continue_alone(state(cache, &secondary.node))
+}
+
+pub fn state(cache: &Cache, node: &str) -> NodeState {
+    health::node_state(cache.get(&super::key(node)).map(|cached| cached.object()))
 }
 
 /// Whether one of the pod's replicated volumes is still on the pod's node.

@@ -11,6 +11,7 @@ pub fn adopted(record: &Record, store: &str) -> Record {
     next.primary.state = ReplicaState::Unverified;
     next.secondary.state = ReplicaState::Unverified;
     next.request = None;
+    next.repair = None;
     next.sync_percent = None;
     next
 }
@@ -19,6 +20,18 @@ pub fn with_state(record: &Record, node: &str, state: ReplicaState) -> Record {
     let mut next = record.clone();
     if let Some(replica) = next.replica_on_mut(node) {
         replica.state = state;
+    }
+
+    next
+}
+
+/// A retired copy has no place for a problem, so its promotion is withdrawn instead.
+pub fn with_problem(record: &Record, node: &str, problem: Option<String>) -> Record {
+    let mut next = record.clone();
+    if let Some(replica) = next.replica_on_mut(node) {
+        replica.problem = problem;
+    } else if problem.is_some() && record.pending_promotion() == Some(node) {
+        next.request = None;
     }
 
     next
@@ -68,6 +81,7 @@ pub fn with_new_secondary(record: &Record, node: &str) -> Record {
     let mut next = without_secondary(record);
     next.request = None;
     next.lost_since = None;
+    next.stalled_since = None;
 
     if node == record.primary.node {
         return next;
@@ -89,6 +103,18 @@ pub fn forcibly_promoted(record: &Record, node: &str) -> Record {
     next.request = None;
     next.sync_percent = None;
     next
+}
+
+/// Like [`forcibly_promoted`], for a retired copy of this size. The primary's files are retired in its place.
+pub fn reinstated(record: &Record, node: &str, size: u64) -> Record {
+    let mut next = without_retired(record, node);
+    let old_primary = std::mem::replace(&mut next.primary, Replica::new(node, ReplicaState::Stale));
+    next.retired.insert(0, old_primary.node);
+
+    // The volume may have grown since the copy was retired.
+    next.file_system_size = record.file_system_size.min(size);
+
+    forcibly_promoted(&next, node)
 }
 
 pub fn without_retired(record: &Record, node: &str) -> Record {

@@ -5,13 +5,14 @@
 //! - A copy continues alone only after it has recorded the other as stale. It may do so only while the record calls it
 //!   in sync, and DRBD calls it up to date and has no connection that could change that.
 //! - A copy stops being in sync in the record before it is attached again. It gets that state back only through a
-//!   connection to the other.
+//!   connection to the other, or once the other has proven that it received no write since it was stale.
 //!
 //! A requested promotion would overwrite the other copy, so that copy withdraws the request before it serves.
 
 use api::replication::ReplicaState::{InSync, Joining, New, Released, Stale, Synced, Unverified};
 use api::replication::{Record, Replica, ReplicaState, Request};
 
+use super::connecting::Attempt;
 use super::{Device, Disk, Facts, Link, Peer, Role, changes};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,6 +24,8 @@ pub enum Action {
     RemoveFiles,
     /// Configure the device on the files, without a connection.
     Attach,
+    /// Save the device's counter of writes, until it is detached.
+    NoteWrites(u64),
     Connect,
     /// Connect, and give way to the peer if the two histories have diverged.
     ConnectDiscarding,
@@ -120,6 +123,9 @@ fn release(record: &Record, facts: &Facts<'_>) -> Vec<Action> {
 
 /// For a node that has neither of the two copies. Files that the record does not mention are never removed.
 fn leave(record: &Record, facts: &Facts<'_>) -> Vec<Action> {
+    if record.involves(facts.node) && record.pending_promotion() == Some(facts.node) {
+        return promote_retired(record, facts);
+    }
     if facts.device.is_some() {
         return stop(facts);
     }
@@ -130,6 +136,38 @@ fn leave(record: &Record, facts: &Facts<'_>) -> Vec<Action> {
     } else {
         Vec::new()
     }
+}
+
+fn promote_retired(record: &Record, facts: &Facts<'_>) -> Vec<Action> {
+    if record.store != facts.store {
+        return vec![commit(changes::adopted(record, facts.store))];
+    }
+
+    match facts.device {
+        None => vec![Action::Attach],
+        Some(device) if device.role == Role::Primary => stop(facts),
+        Some(device) => {
+            promote_forcibly(record, facts, device, changes::reinstated(record, facts.node, device.size))
+        }
+    }
+}
+
+/// `promoted` is the record afterwards.
+fn promote_forcibly(record: &Record, facts: &Facts<'_>, device: Device, promoted: Record) -> Vec<Action> {
+    // The other node's agent may be stopped, or too old to withdraw the request.
+    let is_other_usable = super::watched_peer(record, facts.node).is_usable() && !facts.is_peer_dead;
+    if is_other_usable || device.disk <= Disk::Inconsistent {
+        return vec![withdraw_request(record)];
+    }
+    if device.link != Link::StandAlone {
+        return vec![Action::Disconnect];
+    }
+
+    vec![Action::Flush, commit(promoted)]
+}
+
+fn withdraw_request(record: &Record) -> Action {
+    commit(Record { request: None, ..record.clone() })
 }
 
 /// For a node that has one of the two copies.
@@ -165,7 +203,8 @@ impl Planner<'_> {
 
         let pending_promotion = self.record.pending_promotion();
         if pending_promotion == Some(self.facts.node) {
-            return self.promote_forcibly(device);
+            let promoted = changes::forcibly_promoted(self.record, self.facts.node);
+            return promote_forcibly(self.record, self.facts, device, promoted);
         }
 
         let actions = if is_running {
@@ -178,11 +217,7 @@ impl Planner<'_> {
 
         // This commit competes with that of the promotion. A copy that cannot serve leaves the request alone.
         let will_serve = is_running || actions.iter().any(Action::is_promotion);
-        if pending_promotion.is_some() && will_serve { vec![self.withdraw_request()] } else { actions }
-    }
-
-    fn withdraw_request(&self) -> Action {
-        commit(Record { request: None, ..self.record.clone() })
+        if pending_promotion.is_some() && will_serve { vec![withdraw_request(self.record)] } else { actions }
     }
 
     fn is_primary(&self) -> bool {
@@ -229,23 +264,16 @@ impl Planner<'_> {
         }
     }
 
-    fn promote_forcibly(&self, device: Device) -> Vec<Action> {
-        // The other node's agent may be stopped, or too old to withdraw the request.
-        let is_other_usable = self.other.is_usable() && !self.facts.is_peer_dead;
-        if is_other_usable || device.disk <= Disk::Inconsistent {
-            return vec![self.withdraw_request()];
-        }
-        if device.link != Link::StandAlone {
-            return vec![Action::Disconnect];
-        }
-
-        vec![Action::Flush, commit(changes::forcibly_promoted(self.record, self.facts.node))]
-    }
-
     /// For the primary of the record, until DRBD has that role too.
     fn start(&self, device: Device) -> Vec<Action> {
         let is_complete = self.own.state == InSync;
         let is_peer_needed = !is_complete || (self.other.state.may_be_newest() && !self.facts.is_peer_dead);
+
+        // It restarted while the other copy was joining, and that has given up without having received a write.
+        if !is_complete && self.other.state == Stale && device.disk > Disk::Inconsistent {
+            let is_alone = device.link == Link::StandAlone;
+            return vec![if is_alone { self.set_own_state(InSync) } else { Action::Disconnect }];
+        }
 
         match device.link {
             Link::Connected(peer) if is_peer_needed => self.start_connected(device, peer),
@@ -277,7 +305,7 @@ impl Planner<'_> {
 
         // DRBD calls any disk up to date once it is connected to a peer that has none.
         if device.disk != Disk::UpToDate || peer.disk == Disk::Diskless {
-            return self.report_progress(peer);
+            return self.report_progress(peer.sync_percent);
         }
 
         let mut next = self.record.clone();
@@ -306,7 +334,7 @@ impl Planner<'_> {
         match device.link {
             Link::Connected(peer) => self.serve_connected(device, peer),
             Link::StandAlone if self.other.state.may_be_newest() => vec![Action::Connect],
-            Link::StandAlone | Link::Connecting => Vec::new(),
+            Link::StandAlone | Link::Connecting => self.report_progress(None),
         }
     }
 
@@ -349,11 +377,11 @@ impl Planner<'_> {
             return vec![Action::Demote];
         }
 
-        self.report_progress(peer)
+        self.report_progress(peer.sync_percent)
     }
 
-    fn report_progress(&self, peer: Peer) -> Vec<Action> {
-        let sync_percent = peer.sync_percent.map(|percent| percent - percent % 10);
+    fn report_progress(&self, sync_percent: Option<u8>) -> Vec<Action> {
+        let sync_percent = sync_percent.map(|percent| percent - percent % 10);
         if sync_percent == self.record.sync_percent {
             return Vec::new();
         }
@@ -367,17 +395,26 @@ impl Planner<'_> {
         let is_synced =
             device.disk == Disk::UpToDate && device.peer().is_some_and(|peer| peer.role == Role::Primary);
 
+        // Any write that it has received may be one that the primary's disk failed to store. Only the primary can
+        // rule that out.
+        let is_untouched = device.writes.is_some() && device.writes == self.facts.noted_writes;
+        let has_failed = self.facts.attempt == Attempt::Failed;
+
         match (self.own.state, device.link) {
             (_, Link::StandAlone) if is_taking_over => {
                 self.start_alone(device, &changes::switched(self.record))
             }
             _ if is_taking_over => vec![Action::Disconnect],
             // A primary that restarts must wait for a copy that has begun to join.
-            (Stale, Link::StandAlone) if self.facts.is_peer_dead => Vec::new(),
+            (Stale, Link::StandAlone) if self.facts.is_peer_dead || has_failed => Vec::new(),
             (Stale, Link::StandAlone) => {
-                vec![commit(changes::joining(self.record)), Action::ConnectDiscarding]
+                let mut actions = Vec::from_iter(device.writes.map(Action::NoteWrites));
+                actions.extend([commit(changes::joining(self.record)), Action::ConnectDiscarding]);
+                actions
             }
             (Stale, _) => vec![Action::Disconnect],
+            (Joining, Link::Connecting) if has_failed && is_untouched => vec![Action::Disconnect],
+            (Joining, Link::StandAlone) if has_failed && is_untouched => vec![self.set_own_state(Stale)],
             (Joining, Link::StandAlone) => vec![Action::ConnectDiscarding],
             (_, Link::StandAlone) => vec![Action::Connect],
             (Joining | Unverified, _) if is_synced => vec![self.set_own_state(Synced)],

@@ -2,8 +2,12 @@
 //!
 //! No acknowledged write may be lost, and once the faults end, the volume must become healthy with identical copies.
 //! Each safety rule is also removed once, which must lose a write. `SKEIN_SIM_SEEDS` sets the number of seeds.
+//!
+//! Here the leader makes arbitrary requests, because safety must not depend on it. [`lasting_faults`] has the real one.
 
+mod cluster;
 mod drbd;
+mod lasting_faults;
 mod promotions;
 mod sabotage;
 mod world;
@@ -159,6 +163,8 @@ fn repair(world: &mut World, node: usize) {
 
 /// One step of a random part of a random node.
 fn step(world: &mut World) -> Result<(), Failure> {
+    world.now_ms += world.step_ms;
+
     let node = world.below(3);
     if world.nodes[node].is_off {
         return Ok(());
@@ -215,6 +221,10 @@ fn run_with_faults(world: &mut World, kinds: &[Fault]) -> Result<(), Failure> {
         run_until(world, World::is_healthy)?;
     }
 
+    // In some seeds, connections time out within a few steps.
+    let usual_step_ms = world.step_ms;
+    world.step_ms <<= world.below(7);
+
     world.is_store_reliable = false;
     for _ in 0..FAULTY_STEPS {
         if world.below(fault_interval) == 0 {
@@ -225,6 +235,8 @@ fn run_with_faults(world: &mut World, kinds: &[Fault]) -> Result<(), Failure> {
         }
         step(world)?;
     }
+
+    world.step_ms = usual_step_ms;
     Ok(())
 }
 
@@ -354,15 +366,35 @@ fn fail_disk_after_unrecorded_resync(world: &mut World) -> Result<(), Failure> {
 
     cut_power(world, primary);
     repair(world, primary);
-    write_more(world)
+    Ok(())
+}
+
+#[test]
+fn giving_up_a_join_without_proof_loses_writes() {
+    let run = |sabotage| {
+        let mut world = World::new(0, sabotage);
+        fail_disk_after_unrecorded_resync(&mut world).unwrap();
+
+        // The secondary has noticed the lost connection when its agent returns.
+        let secondary = index_of(&world.record().secondary.node);
+        world.drbd.step(secondary, false);
+        world.nodes[secondary].is_agent_down = false;
+        world.drbd.broken_links.extend([(0, 1), (0, 2), (1, 2)]);
+
+        write_more(&mut world)
+    };
+
+    assert!(matches!(run(Sabotage::GiveUpWithoutProof), Err(Failure::Unsafe(_))));
+    assert!(matches!(run(Sabotage::None), Err(Failure::Stuck)), "the volume must wait for the newest copy");
 }
 
 #[test]
 fn ignoring_a_joining_copy_loses_writes() {
     let mut sabotaged = World::new(0, Sabotage::IgnoreJoiningCopy);
-    let result = fail_disk_after_unrecorded_resync(&mut sabotaged);
+    let result = fail_disk_after_unrecorded_resync(&mut sabotaged).and_then(|()| write_more(&mut sabotaged));
     assert!(matches!(result, Err(Failure::Unsafe(_))), "{result:?}");
 
     let mut world = World::new(0, Sabotage::None);
-    fail_disk_after_unrecorded_resync(&mut world).and_then(|()| recover(&mut world)).unwrap();
+    fail_disk_after_unrecorded_resync(&mut world).unwrap();
+    write_more(&mut world).and_then(|()| recover(&mut world)).unwrap();
 }

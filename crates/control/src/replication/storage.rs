@@ -14,6 +14,8 @@ pub enum Action {
     Format,
     Mount,
     Unmount,
+    /// Kill the volume's pods, unmount and check it, and record the outcome of the repair with this ID.
+    Repair(u64),
     /// Extend the device and its file system to the size of the files.
     GrowFileSystem,
 }
@@ -27,9 +29,13 @@ pub fn plan(record: Option<&Record>, facts: &Facts<'_>) -> Vec<Action> {
     }
 
     let Some(record) = record.filter(|record| !record.is_ending()) else { return Vec::new() };
-    if is_served && record.is_formatted() && !facts.is_mounted {
+    let repair = record.pending_repair().filter(|_| record.store == facts.store).map(Action::Repair);
+    if is_served && record.is_formatted() && (repair.is_some() || !facts.is_mounted) {
         // A promotion that was requested while the device became the primary must be settled before the first write.
-        return if record.pending_promotion().is_some() { Vec::new() } else { vec![Action::Mount] };
+        if record.pending_promotion().is_some() {
+            return Vec::new();
+        }
+        return vec![repair.unwrap_or(Action::Mount)];
     }
 
     let has_disk = facts.device.is_some_and(|device| device.disk != Disk::Diskless);

@@ -91,7 +91,7 @@ fn running(kind: &str, object: Value, claims: &[&str]) -> Fixture {
 }
 
 /// The StatefulSet `db`, with the claim `data`.
-fn database() -> Fixture {
+pub fn database() -> Fixture {
     running("StatefulSet", workload("db", &["data"]), &["data"])
 }
 
@@ -119,7 +119,7 @@ fn volume(fixture: &Fixture, claim: &str) -> Object {
     fixture.get("PersistentVolume", claim.text("/spec/volumeName")).unwrap()
 }
 
-fn record(fixture: &Fixture, claim: &str) -> Record {
+pub fn record(fixture: &Fixture, claim: &str) -> Record {
     Record::of(&volume(fixture, claim)).unwrap()
 }
 
@@ -132,7 +132,7 @@ fn nodes_of(fixture: &Fixture, claim: &str) -> [String; 2] {
     record(fixture, claim).replicas().map(|replica| replica.node.clone())
 }
 
-fn edit(fixture: &mut Fixture, claim: &str, change: impl FnOnce(&mut Record)) {
+pub fn edit(fixture: &mut Fixture, claim: &str, change: impl FnOnce(&mut Record)) {
     let name = volume(fixture, claim).name().to_string();
     edit_volume(fixture, &name, change);
 }

@@ -94,13 +94,20 @@ impl Launch {
         }
     }
 
+    /// Whether a volume that is not ready leaves the container in `ContainerCreating`. `skein run` must fail in the end.
+    fn awaits_volume(&self) -> bool {
+        if self.pod.annotation_is_true(containers::CONTAINER) {
+            self.failures < QUIET_VOLUME_ATTEMPTS
+        } else {
+            claims::awaits_replicated_volume(&self.host.objects, &self.pod)
+        }
+    }
+
     /// Gets the volumes and the image that an attempt needs, and builds its spec.
     pub(super) async fn container_spec(&mut self, attempt: u32) -> Result<ContainerSpec, ActionError> {
-        let awaits_volume =
-            self.pod.annotation_is_true(containers::CONTAINER) && self.failures < QUIET_VOLUME_ATTEMPTS;
         let pod = match claims::resolve(&self.host.objects, &self.host.runtime, &self.pod).await {
             Ok(resolved_pod) => resolved_pod,
-            Err(message) if awaits_volume => return Err(failed(message)),
+            Err(message) if self.awaits_volume() => return Err(failed(message)),
             Err(message) => return Err(self.container_error(Reason::CreateContainerConfigError, message)),
         };
 

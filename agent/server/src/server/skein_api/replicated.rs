@@ -7,12 +7,13 @@ use agent_cluster::clock;
 use agent_cluster::store::{self, Attempts, TransactError, TransactionBuilder};
 use agent_objects::objects::{Freshness, Objects, Target, replicated, write_error};
 use api::errors::ApiError;
-use api::replication::{Record, ReplicaState, Request, Status};
+use api::replication::{Record, Repair, Request};
 use api::skein_v1::{DestinationRequest, PromoteRequest, ReplicatedVolume};
 use api::typed::PersistentVolume;
 use api::{Object, keys};
-use control::Now;
 use control::moves::{self, Readiness, destination};
+use control::replication::promotion;
+use control::{Now, directory, features};
 use raft_store::View;
 
 use crate::server::ApiServer;
@@ -80,7 +81,15 @@ pub async fn promote(objects: &Objects, name: &str, request: PromoteRequest) -> 
         let view = objects.view(Freshness::Linearizable).await?;
         let volume = find(&view, name)?;
         let description = replicated::describe(&view, &volume).ok_or_else(|| not_replicated(name))?;
-        check_promotion(&description, &request).map_err(ApiError::BadRequest)?;
+        let record = &description.record;
+
+        promotion::check(user_name(&description), record, &request, |node| {
+            replicated::node_state(&view, node)
+        })
+        .map_err(ApiError::BadRequest)?;
+        if record.replica_on(&request.node).is_none() {
+            require_upgrade(&view, "the promotion of a replaced copy")?;
+        }
 
         let wish = Request::Promote(request.node.clone());
         let change = |record| Record { request: Some(wish.clone()), destination: None, ..record };
@@ -109,6 +118,52 @@ pub async fn cancel_promotion(objects: &Objects, name: &str) -> Reply {
     }
 
     Err(contention_error())
+}
+
+/// Asks the primary to repair the file system, unless it is doing so. Responds with the volume.
+pub async fn repair(objects: &Objects, name: &str) -> Reply {
+    let mut attempts = Attempts::default();
+    while attempts.next().await.is_some() {
+        let view = objects.view(Freshness::Linearizable).await?;
+        require_upgrade(&view, "a repair")?;
+
+        let volume = find(&view, name)?;
+        let description = replicated::describe(&view, &volume).ok_or_else(|| not_replicated(name))?;
+        let record = &description.record;
+
+        // A request that had to wait would kill the pods at an unexpected time.
+        let is_served = record.primary.can_continue_alone(description.node_state(&record.primary.node));
+        if !is_served || !record.is_formatted() || record.is_ending() || directory::is_moving(&volume) {
+            return Err(ApiError::BadRequest(format!(
+                "volume {0} cannot be repaired while its primary is unavailable, or while it is being created, converted or deleted: see 'skein volume inspect {0}'",
+                user_name(&description)
+            )));
+        }
+
+        let id = record.pending_repair().unwrap_or(record.epoch);
+        let change = |record| Record { repair: Some(Repair { id, outcome: None }), ..record };
+        if let Some(volumes) = write(objects, &view, &[volume], change).await? {
+            return http::reply(200, &volumes);
+        }
+    }
+
+    Err(contention_error())
+}
+
+/// The name that commands take.
+fn user_name(volume: &ReplicatedVolume) -> &str {
+    volume.claim.as_ref().map_or(&volume.volume, |claim| &claim.name)
+}
+
+fn require_upgrade(view: &View, operation: &str) -> Result<(), ApiError> {
+    if view.version() < features::VOLUME_REPAIRS {
+        return Err(ApiError::BadRequest(format!(
+            "{operation} needs cluster version {}: upgrade the nodes that 'skein cluster status' lists",
+            features::VOLUME_REPAIRS
+        )));
+    }
+
+    Ok(())
 }
 
 fn find(view: &View, name: &str) -> Result<Object, ApiError> {
@@ -154,113 +209,5 @@ async fn write(
         Ok(_) => Ok(Some(descriptions)),
         Err(TransactError::CompareFailed { .. }) => Ok(None),
         Err(error) => Err(write_error(error)),
-    }
-}
-
-/// Allows a promotion only if nothing else can make the volume usable, and the user accepts the loss.
-fn check_promotion(volume: &ReplicatedVolume, request: &PromoteRequest) -> Result<(), String> {
-    let record = &volume.record;
-    let node = request.node.as_str();
-    let name = volume.claim.as_ref().map_or(&volume.volume, |claim| &claim.name);
-
-    if record.is_ending() {
-        return Err(format!("volume {name} is being deleted"));
-    }
-    let (Some(own), Some(other)) = (record.replica_on(node), record.peer_of(node)) else {
-        return Err(format!(
-            "{node} has no copy of volume {name}: its copies are on {} and {}",
-            record.primary.node, record.secondary.node
-        ));
-    };
-
-    let other_node = &other.node;
-    let is_primary = record.primary.node == node;
-    let is_other_usable = other.is_usable() && !volume.is_down(other_node);
-
-    let refusal = if own.state == ReplicaState::New {
-        format!("the copy of volume {name} on {node} is empty: bring {other_node} back, or restore a backup")
-    } else if volume.is_down(node) {
-        format!("{node} is down, so its copy cannot be promoted: start it first")
-    } else if volume.status() == Status::Healthy {
-        format!("volume {name} is healthy: to use it on another node, run 'skein volume move {name} NODE'")
-    } else if own.state == ReplicaState::InSync && is_primary {
-        format!(
-            "the copy on {node} is the primary already, and has every write: see 'skein volume inspect {name}'"
-        )
-    } else if own.state == ReplicaState::InSync {
-        format!(
-            "the copy on {node} has every write, so volume {name} fails over without a promotion when a pod needs it. If a pod stays pending, see 'skein describe pod'"
-        )
-    } else if is_other_usable {
-        format!(
-            "{other_node} is up, and its copy of volume {name} has every write: a promotion would only lose data"
-        )
-    } else if !request.accept_data_loss {
-        describe_loss(name, node, own.state, other_node)
-    } else {
-        return Ok(());
-    };
-
-    Err(refusal)
-}
-
-fn describe_loss(name: &str, node: &str, state: ReplicaState, other_node: &str) -> String {
-    let loss = if state == ReplicaState::Stale {
-        "lacks everything that was written since it lost its connection"
-    } else {
-        "may lack recent writes"
-    };
-
-    format!(
-        "nothing was changed. The copy of volume {name} on {node} {loss}. A promotion loses those writes permanently, because it overwrites the copy on {other_node}. If {other_node} can be repaired, do that instead. To proceed, add --accept-data-loss"
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use ReplicaState::{InSync, New, Stale, Unverified};
-
-    /// The primary is on `a`, and the secondary on `b`.
-    fn volume(primary: ReplicaState, secondary: ReplicaState, down_node: &str) -> ReplicatedVolume {
-        let mut record = Record::new(0, 1, "a", "b");
-        record.file_system_size = 1;
-        record.primary.state = primary;
-        record.secondary.state = secondary;
-
-        ReplicatedVolume { volume: "db".into(), claim: None, record, down_nodes: vec![down_node.into()] }
-    }
-
-    fn request(node: &str, accept_data_loss: bool) -> PromoteRequest {
-        PromoteRequest { node: node.into(), accept_data_loss }
-    }
-
-    #[test]
-    fn a_promotion_is_refused_unless_it_is_the_last_resort() {
-        for (primary, secondary, down_node, node, words) in [
-            (InSync, Stale, "a", "c", "has no copy"),
-            (InSync, New, "a", "b", "is empty"),
-            (InSync, Stale, "b", "b", "is down"),
-            (InSync, InSync, "", "b", "is healthy"),
-            (InSync, InSync, "a", "b", "fails over"),
-            (InSync, Stale, "b", "a", "primary already"),
-            (InSync, Stale, "", "b", "would only lose data"),
-            (Unverified, InSync, "", "a", "would only lose data"),
-        ] {
-            let error =
-                check_promotion(&volume(primary, secondary, down_node), &request(node, true)).unwrap_err();
-            assert!(error.contains(words), "{words}: {error}");
-        }
-    }
-
-    #[test]
-    fn the_last_copy_is_promoted_once_the_loss_is_accepted() {
-        for (volume, node) in [(volume(InSync, Stale, "a"), "b"), (volume(Unverified, Unverified, "b"), "a")]
-        {
-            assert!(
-                check_promotion(&volume, &request(node, false)).unwrap_err().contains("--accept-data-loss")
-            );
-            assert_eq!(check_promotion(&volume, &request(node, true)), Ok(()));
-        }
     }
 }

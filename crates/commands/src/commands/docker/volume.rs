@@ -4,6 +4,7 @@
 
 mod convert;
 pub mod moves;
+mod repair;
 pub mod replicated;
 mod resize;
 
@@ -82,6 +83,8 @@ pub enum Volume {
     Resize(resize::Resize),
     /// As a last resort, continue with a copy of a replicated volume that may lack recent writes.
     Promote(replicated::Promote),
+    /// Check and repair the file system of a replicated volume. Its containers are killed first.
+    Repair(repair::Repair),
     /// Restore volumes from a backup. Their pods are stopped once the copy is complete, and start again on it.
     Restore(crate::commands::cluster::backup::volumes::Restore),
     /// Remove volumes and their data. The files of an NFS volume stay on the server.
@@ -247,6 +250,7 @@ impl Volume {
             Volume::Convert(command) => command.run(client).await?,
             Volume::Move(command) => command.run(client).await?,
             Volume::Resize(command) => command.run(client).await?,
+            Volume::Repair(command) => command.run(client).await?,
             Volume::Promote(command) => command.run(client).await?,
             Volume::Rm { names, force, namespace } => {
                 let mut failures = Vec::new();

@@ -188,7 +188,7 @@ fn replication(volume: &ReplicatedVolume) -> String {
     for (role, replica) in [("Primary", &volume.record.primary), ("Secondary", &volume.record.secondary)] {
         page.field(1, role, format!("{} ({:?})", replica.node, replica.state));
     }
-    page.list(1, "Problems", volume.record.problems());
+    page.list(1, "Problems", volume.problems());
 
     page.text()
 }

@@ -76,6 +76,7 @@ pub struct Kernel {
     peer_disk: Option<Disk>,
     resync: Option<Resync>,
     has_crashed_as_primary: bool,
+    writes: u64,
 }
 
 /// What DRBD has on one node.
@@ -114,7 +115,14 @@ impl Drbd {
             }),
         };
 
-        Some(Device { role: kernel.role, disk: kernel.disk, link, is_suspended: kernel.is_suspended })
+        Some(Device {
+            role: kernel.role,
+            disk: kernel.disk,
+            link,
+            is_suspended: kernel.is_suspended,
+            size: u64::MAX,
+            writes: Some(kernel.writes),
+        })
     }
 
     fn kernel(&mut self, node: usize) -> &mut Kernel {
@@ -141,6 +149,7 @@ impl Drbd {
             peer_disk: files.is_peer_outdated.then_some(Disk::Outdated),
             resync: None,
             has_crashed_as_primary: files.was_primary,
+            writes: 0,
         });
         true
     }
@@ -307,6 +316,7 @@ impl Drbd {
         let kernel = self.kernel(node);
         let is_written = kernel.disk != Disk::Diskless && !kernel.is_suspended;
         if is_written {
+            kernel.writes += 1;
             self.files(node).durable.insert(write);
         }
 
@@ -333,6 +343,7 @@ impl Drbd {
             let files = self.files(peer);
             let writes = if has_disk { &mut files.cached } else { &mut files.durable };
             writes.insert(write);
+            self.kernel(peer).writes += 1;
             is_stored |= self.kernel(peer).disk == Disk::UpToDate;
         }
 
@@ -540,6 +551,10 @@ impl Drbd {
         }
 
         let source = self.files(peer).clone();
+        if source.contents() != self.files(node).contents() {
+            self.kernel(node).writes += 1;
+        }
+
         let files = self.files(node);
         files.durable = source.contents();
         files.cached.clear();

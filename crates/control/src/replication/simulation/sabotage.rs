@@ -1,4 +1,4 @@
-//! Removes one safety rule at a time, by falsifying the planner's inputs or editing its actions.
+//! Removes one rule at a time, by falsifying the inputs of a decision or editing its result.
 
 use api::replication::{Record, ReplicaState};
 
@@ -26,6 +26,18 @@ pub enum Sabotage {
     TrustRestoredRecord,
     /// A restarted primary does not wait for a copy that has begun to join.
     IgnoreJoiningCopy,
+    /// A joining copy calls itself stale although it has received writes.
+    GiveUpWithoutProof,
+    /// A copy waits for its connection without end.
+    JoinWithoutTimeout,
+    /// Nobody withdraws a promotion when the other copy serves again.
+    KeepPromotion,
+    /// The leader replaces a copy only if its node is dead, or reports a problem.
+    KeepImpairedCopy,
+    /// The status takes every node that is not dead for a working one.
+    IgnoreImpairment,
+    /// A retired copy cannot be promoted.
+    ForgetRetiredCopy,
 }
 
 impl Sabotage {
@@ -52,6 +64,10 @@ impl Sabotage {
                 device.disk = Disk::UpToDate;
             }
             (Sabotage::DropLastGoodCopy, Some(device)) if is_running => device.disk = Disk::UpToDate,
+            (Sabotage::GiveUpWithoutProof, Some(device)) => facts.noted_writes = device.writes,
+            (Sabotage::KeepPromotion, _) if record.pending_promotion() == Some(facts.node) => {
+                facts.is_peer_dead = true;
+            }
             (Sabotage::TrustRestoredRecord, _) if record.is_confirmed => record.store = facts.store.into(),
             (Sabotage::IgnoreJoiningCopy, _)
                 if is_starting && record.secondary.state == ReplicaState::Joining =>

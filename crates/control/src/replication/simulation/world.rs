@@ -1,5 +1,5 @@
-//! Three nodes with an agent and an application each, the store, and a leader that makes arbitrary requests. Every
-//! read, observation and action is a step of its own, and any fault can happen between two steps.
+//! Three nodes with an agent and an application each, and the store. Every read, observation and action is a step of
+//! its own, and any fault can happen between two steps.
 
 use std::collections::VecDeque;
 
@@ -7,8 +7,9 @@ use api::replication::{Record, Request};
 
 use super::drbd::{Completion, Drbd, Files, Writes};
 use super::sabotage::Sabotage;
+use crate::replication::connecting::{Attempt, Timer};
 use crate::replication::roles::Action;
-use crate::replication::{Disk, Facts, Role, roles, storage};
+use crate::replication::{Disk, Facts, Role, roles, storage, watched_peer, with_problem};
 use crate::step::Random;
 
 pub const NODES: [&str; 3] = ["a", "b", "c"];
@@ -34,12 +35,17 @@ pub struct Node {
     pub is_wrongly_dead: bool,
     pub is_mounted: bool,
     pub application: Option<Application>,
+    /// The real leader has scheduled no pod here.
+    pub has_no_pod: bool,
+    noted_writes: Option<u64>,
+    timer: Timer,
     roles: Pass<Action>,
     storage: Pass<storage::Action>,
 }
 
 impl Node {
     pub fn kill_agent(&mut self) {
+        self.timer = Timer::default();
         self.roles = Pass::Idle;
         self.storage = Pass::Idle;
     }
@@ -68,7 +74,10 @@ pub struct World {
     pub is_store_reliable: bool,
     pub acknowledged: Writes,
     pub log: Vec<String>,
-    sabotage: Sabotage,
+    pub now_ms: u64,
+    /// How far each step advances the time.
+    pub step_ms: u64,
+    pub sabotage: Sabotage,
 }
 
 impl World {
@@ -83,6 +92,8 @@ impl World {
             is_store_reliable: true,
             acknowledged: Writes::new(),
             log: Vec::new(),
+            now_ms: 0,
+            step_ms: 50,
             sabotage,
         }
     }
@@ -137,10 +148,8 @@ impl World {
     }
 
     fn facts<'a>(&'a self, node: usize, record: &Record) -> Facts<'a> {
-        let is_peer_dead = peer_index(record, node).is_some_and(|peer| {
-            let peer = &self.nodes[peer];
-            peer.is_off || peer.has_no_quorum || peer.is_wrongly_dead
-        });
+        let peer = &self.nodes[index_of(&watched_peer(record, NODES[node]).node)];
+        let is_peer_dead = peer.is_off || peer.has_no_quorum || peer.is_wrongly_dead;
 
         Facts {
             node: NODES[node],
@@ -149,6 +158,8 @@ impl World {
             is_mounted: self.nodes[node].is_mounted,
             is_in_use: self.nodes[node].application.is_some(),
             is_peer_dead,
+            attempt: Attempt::default(),
+            noted_writes: self.nodes[node].noted_writes,
         }
     }
 
@@ -156,9 +167,12 @@ impl World {
         self.nodes[node].roles = match std::mem::take(&mut self.nodes[node].roles) {
             Pass::Idle => self.read(node).map_or(Pass::Idle, Pass::HasRead),
             Pass::HasRead(record) => {
-                let actions = self.sabotage.plan(&record, self.facts(node, &record), roles::plan);
+                let attempt = self.observe_attempt(node, &record);
+                let facts = Facts { attempt, ..self.facts(node, &record) };
+
+                let actions = self.sabotage.plan(&record, facts, roles::plan);
                 if actions.is_empty() {
-                    self.report_problem(node, &record, None);
+                    self.report_problem(node, &record, attempt.problem());
                     Pass::Idle
                 } else {
                     self.log.push(format!("{}: sees {:?}", NODES[node], self.drbd.device(node)));
@@ -177,12 +191,21 @@ impl World {
         };
     }
 
+    fn observe_attempt(&mut self, node: usize, record: &Record) -> Attempt {
+        if self.sabotage == Sabotage::JoinWithoutTimeout {
+            return Attempt::InTime;
+        }
+
+        let mut timer = std::mem::take(&mut self.nodes[node].timer);
+        let attempt = timer.observe(self.now_ms, Some(record), &self.facts(node, record));
+        self.nodes[node].timer = timer;
+
+        attempt
+    }
+
     fn report_problem(&mut self, node: usize, record: &Record, problem: Option<String>) {
-        let mut next = record.clone();
-        if let Some(replica) = next.replica_on_mut(NODES[node])
-            && replica.problem != problem
-        {
-            replica.problem = problem;
+        let next = with_problem(record, NODES[node], problem);
+        if next != *record {
             self.propose(node, next);
         }
     }
@@ -211,7 +234,11 @@ impl World {
                 self.drbd.hosts[node].files.get_or_insert_with(Files::empty);
             }
             Action::RemoveFiles => self.drbd.hosts[node].files = None,
-            Action::Attach => return self.drbd.attach(node),
+            Action::Attach => {
+                self.nodes[node].noted_writes = None;
+                return self.drbd.attach(node);
+            }
+            Action::NoteWrites(writes) => self.nodes[node].noted_writes = Some(writes),
             Action::Connect => return self.drbd.connect(node, peer, false),
             Action::ConnectDiscarding => return self.drbd.connect(node, peer, true),
             Action::Disconnect => self.drbd.disconnect(node),
@@ -255,6 +282,7 @@ impl World {
         match action {
             storage::Action::Commit(next) => self.propose(node, *next),
             storage::Action::GrowFiles => true,
+            storage::Action::Repair(_) => unreachable!("the model has no file system"),
             _ if !is_primary || self.drbd.is_blocked(node) => false,
             storage::Action::Format | storage::Action::GrowFileSystem => self.drbd.read(node).is_some(),
             storage::Action::Mount => {
@@ -272,7 +300,7 @@ impl World {
 
     /// Starts the application, or advances its write. It starts on any mount, even one that is being torn down.
     pub fn step_application(&mut self, node: usize) -> Result<(), String> {
-        if !self.nodes[node].is_mounted {
+        if !self.nodes[node].is_mounted || self.nodes[node].has_no_pod {
             return Ok(());
         }
 

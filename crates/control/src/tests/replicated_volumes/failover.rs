@@ -268,3 +268,44 @@ fn forecast_tells_redundant_volumes_from_degraded_ones() {
     assert_eq!(forecast.recovered, 0);
     assert!(forecast.reason.contains("up-to-date copy"), "{}", forecast.reason);
 }
+
+#[test]
+fn pods_of_a_shared_claim_stay_together_and_fail_over_together() {
+    let mut fixture = cluster();
+    let mut shared_claim = claim("data");
+    shared_claim["spec"]["accessModes"] = json!(["ReadWriteMany"]);
+    fixture.create("PersistentVolumeClaim", shared_claim);
+
+    for name in ["web", "worker"] {
+        let mut deployment = workload(name, &["data"]);
+        deployment["spec"]["replicas"] = json!(2);
+        fixture.create("Deployment", deployment);
+    }
+    fixture.converge();
+    finish_sync(&mut fixture, "data");
+
+    let [primary, secondary] = nodes_of(&fixture, "data");
+    assert_eq!(fixture.pods_per_node(), [(primary.clone(), 4)].into());
+
+    set_health(&mut fixture, &primary, Health::Dead);
+    carry_out(&mut fixture, "data", &Request::Takeover);
+    assert_eq!(fixture.pods_per_node(), [(secondary, 4)].into());
+}
+
+#[test]
+fn stalled_copy_is_replaced_but_the_last_complete_one_is_kept() {
+    let mut fixture = database();
+    edit(&mut fixture, "data", |record| record.secondary.state = Stale);
+    set_health(&mut fixture, "b", Health::Dead);
+    fixture.advance(500);
+
+    set_health(&mut fixture, "b", Health::Healthy);
+    fixture.advance(599);
+    assert_eq!(request(&fixture, "data"), None);
+
+    fixture.advance(1);
+    carry_out(&mut fixture, "data", &Request::Replace("c".into()));
+
+    fixture.advance(1200);
+    assert_eq!(request(&fixture, "data"), None);
+}

@@ -267,7 +267,7 @@ fn check_convertible(view: &View, name: &str, volume: &Object, class: Class<'_>)
         format!("volume {name} is being restored: wait until 'skein backup status' no longer lists it")
     } else if successor::is_leaving_its_node(volume) {
         format!("volume {name} is changing its node: try again afterwards")
-    } else if let Some(status @ (Status::Creating | Status::Waiting(_))) = status {
+    } else if let Some(status @ (Status::Creating | Status::Waiting(_) | Status::Repairing)) = status {
         format!("volume {name} cannot be read now: its state is {status}")
     } else {
         return Ok(());

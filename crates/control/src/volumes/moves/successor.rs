@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::Change;
 use crate::fencing::policy::Objects;
-use crate::health::Health;
+use crate::health;
 use crate::key::ObjectKey;
 use crate::step::Context;
 use crate::template;
@@ -165,9 +165,7 @@ fn get(view: &View, moved: &MovedVolume) -> Option<Object> {
 }
 
 pub(super) fn status(view: &View, record: &Record) -> Status {
-    Status::of(record, |name| {
-        view.object(Node::KIND, "", name).is_none_or(|node| Health::of(&node) == Health::Dead)
-    })
+    Status::of(record, |name| health::node_state(view.object(Node::KIND, "", name).as_deref()))
 }
 
 /// Whether the primary of a replicated volume is about to change, or to stop.

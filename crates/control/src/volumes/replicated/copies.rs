@@ -1,12 +1,12 @@
 //! Decides where the secondaries of a group are: replaces lost ones, and keeps them all on one node.
 
-use api::replication::{Record, Replica, ReplicaState, Request};
+use api::replication::{CONNECTION_PROBLEM, NodeState, Record, Replica, ReplicaState, Request};
 use jiff::SignedDuration;
 
 use super::group::{Group, Volume};
 use super::inventory::{Inventory, Preferences, Space};
 use crate::step::{Context, Step};
-use crate::{nodes, wrong_clock};
+use crate::{features, nodes, wrong_clock};
 
 /// How long a lost copy is waited for. A node that returns needs only the blocks that have changed.
 const REPLACEMENT_DELAY: SignedDuration = SignedDuration::from_mins(10);
@@ -14,15 +14,14 @@ const REPLACEMENT_DELAY: SignedDuration = SignedDuration::from_mins(10);
 /// as fast as they can write.
 const CREATION_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
-/// Keeps `lost_since` up to date, and forgets the files on nodes that were removed.
+/// Keeps `lost_since` and `stalled_since` up to date, and forgets the files on nodes that were removed.
 pub fn track(cx: &Context<'_>, volume: &mut Volume<'_>, step: &mut Step) {
     volume.next.retired.retain(|node| nodes::is_member(cx, node));
 
-    let Replica { node, problem, .. } = &volume.stored.secondary;
-    let loss =
-        if nodes::is_lost(cx.cache, node) { Some("its node is unreachable") } else { problem.as_deref() };
+    track_stall(cx, volume);
 
-    match (loss, volume.stored.lost_since) {
+    let node = &volume.stored.secondary.node;
+    match (loss(cx, &volume.stored.secondary), volume.stored.lost_since) {
         (Some(reason), None) => {
             volume.next.lost_since = Some(cx.now.wall);
             volume.warn("VolumeDegraded", format!("The copy on {node} is unavailable: {reason}"), step);
@@ -38,9 +37,37 @@ pub fn track(cx: &Context<'_>, volume: &mut Volume<'_>, step: &mut Step) {
     }
 }
 
+/// Why a copy is of no use, if it or its node is known to be at fault.
+fn loss<'a>(cx: &Context<'_>, replica: &'a Replica) -> Option<&'a str> {
+    match nodes::state(cx.cache, &replica.node) {
+        NodeState::Down => Some("its node is unreachable"),
+        NodeState::Impaired => Some("its node is unfit, cannot start pods or has no agent"),
+        NodeState::Working if replica.has_deleted_files() => Some("its files were deleted"),
+        NodeState::Working => replica.problem.as_deref().filter(|problem| *problem != CONNECTION_PROBLEM),
+    }
+}
+
+/// Covers all other causes, such as a blocked port or a command that hangs. It has a timer of its own, so that a node
+/// that returns after a long time is not given up before it can connect.
+fn track_stall(cx: &Context<'_>, volume: &mut Volume<'_>) {
+    let Record { primary, secondary, .. } = volume.stored;
+    let is_stalled = cx.view.version() >= features::VOLUME_REPAIRS
+        && secondary.state != ReplicaState::InSync
+        && volume.stored.sync_percent.is_none()
+        && primary.can_continue_alone(nodes::state(cx.cache, &primary.node))
+        && nodes::state(cx.cache, &secondary.node) == NodeState::Working;
+
+    volume.next.stalled_since = match volume.stored.stalled_since {
+        _ if !is_stalled => None,
+        Some(since) if !(cx.is_clock_trusted && wrong_clock::is_in_future(since, cx.now.wall)) => Some(since),
+        _ => Some(cx.now.wall),
+    };
+}
+
 pub fn plan<'a>(cx: &Context<'a>, group: &mut Group<'a>, step: &mut Step) {
     for index in 0..group.volumes.len() {
-        if group.volumes[index].next.lost_since.is_some() {
+        let record = &group.volumes[index].next;
+        if record.lost_since.is_some() || record.stalled_since.is_some() {
             replace_lost(cx, group, index, step);
         } else {
             join_first_volume(cx, group, index, step);
@@ -75,7 +102,10 @@ fn replace_lost<'a>(cx: &Context<'a>, group: &mut Group<'a>, index: usize, step:
         );
     }
 
-    if candidates.is_empty() && !nodes::is_unreachable(cx.cache, old_node) {
+    if volume.next.lost_since.is_none() {
+        // The primary may be the cause of a stall. The last complete copy is not emptied on such a guess.
+        candidates.retain(|node| record.retired.first().is_none_or(|retired| retired != node));
+    } else if candidates.is_empty() && nodes::state(cx.cache, old_node) == NodeState::Working {
         candidates.push(old_node);
     }
 
@@ -92,12 +122,13 @@ fn replace_lost<'a>(cx: &Context<'a>, group: &mut Group<'a>, index: usize, step:
 fn is_given_up(cx: &Context<'_>, record: &Record, is_empty: bool, step: &mut Step) -> bool {
     let node = &record.secondary.node;
     let is_dead = nodes::is_lost(cx.cache, node);
-    if is_dead && (is_empty || !nodes::is_member(cx, node)) {
+    if record.secondary.has_deleted_files() || (is_dead && (is_empty || !nodes::is_member(cx, node))) {
         return true;
     }
 
     let delay = if is_empty { CREATION_DELAY } else { REPLACEMENT_DELAY };
-    let Some(due) = record.lost_since.and_then(|since| since.checked_add(delay).ok()) else { return false };
+    let since = record.lost_since.into_iter().chain(record.stalled_since).min();
+    let Some(due) = since.and_then(|since| since.checked_add(delay).ok()) else { return false };
     if due > cx.now.wall {
         step.wake_at(due);
     }

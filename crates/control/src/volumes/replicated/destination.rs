@@ -55,16 +55,25 @@ fn set_destination(group: &mut Group<'_>, target: &str) {
     }
 }
 
-/// The secondary's node, if a pod works on a primary that has no current data of its own.
+/// The secondary's node, if a pod works on a primary that has no current data of its own, or if the primary's
+/// files were deleted.
 fn escape_from_failed_disk<'a>(cx: &Context<'_>, group: &Group<'a>) -> Option<&'a str> {
+    // That copy is replaced first.
+    if group.volumes.iter().any(|volume| volume.stored.secondary.has_deleted_files()) {
+        return None;
+    }
+
     let mut records = group.volumes.iter().map(|volume| volume.stored);
-    let record = records.find(|record| record.primary.state != ReplicaState::InSync)?;
+    let record = records
+        .find(|record| record.primary.state != ReplicaState::InSync || record.primary.has_deleted_files())?;
     let target = record.secondary.node.as_str();
 
     // A primary that has only restarted is not in sync either, but no pod is ready on it.
     let is_serving =
         group.scheduled_pods.iter().any(|(_, _, pod)| pod.node == record.primary.node && pod.is_ready());
-    (is_serving && group.can_switch_to(cx, target)).then_some(target)
+    let must_leave = is_serving || record.primary.has_deleted_files();
+
+    (must_leave && group.can_switch_to(cx, target)).then_some(target)
 }
 
 #[derive(PartialEq, Eq)]

@@ -5,13 +5,13 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use api::Object;
-use api::replication::{self, Capacity, DirectoryCapacity, MAX_VOLUMES, Record};
+use api::replication::{self, Capacity, DirectoryCapacity, MAX_VOLUMES, NodeState, Record};
 use api::typed::{Node, PersistentVolume};
 use raft_store::View;
 
 use crate::features;
 use crate::fencing::policy::Objects;
-use crate::health::Health;
+use crate::health;
 use crate::key::ObjectKey;
 use crate::scheduler::filter::NodeInfo;
 use crate::step::Context;
@@ -153,7 +153,7 @@ impl<'a> Inventory<'a> {
 
     fn new(nodes: impl Iterator<Item = Cow<'a, Object>>, view: &View, required_voters: usize) -> Self {
         let hosts = nodes.map(|node| {
-            let is_ready = Health::of(&node) == Health::Healthy
+            let is_ready = health::node_state(Some(&node)) == NodeState::Working
                 && crate::conditions::is_true(&node, "Ready")
                 && !node.is_deleting();
             let capacity = Capacity::of(&node);

@@ -11,7 +11,7 @@ pub fn withdraw_if_obsolete(cx: &Context<'_>, volume: &mut Volume<'_>, step: &mu
 
     // The copies' nodes check this too, unless they run a release before 0.4.0.
     let usable_peer =
-        record.peer_of(node).filter(|peer| peer.is_usable() && !nodes::is_lost(cx.cache, &peer.node));
+        record.replicas_except(node).find(|peer| peer.is_usable() && !nodes::is_lost(cx.cache, &peer.node));
     let reason = match usable_peer {
         Some(peer) => format!("the copy on {} is usable again", peer.node),
         None if !nodes::is_member(cx, node) => "its node was removed".into(),

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use api::containers::names;
-use api::replication::{ReplicaState, Request, Status};
+use api::replication::{NodeState, ReplicaState, Request, Status};
 use api::skein_v1::{DestinationRequest, Endpoint, PromoteRequest, ReplicatedVolume};
 use clap::Args;
 use portable::clock;
@@ -40,12 +40,7 @@ pub struct Promote {
 impl Promote {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let Promote { name, node, accept_data_loss, cancel, namespace } = self;
-        let claim = names::of_object(&name).map_err(CommandError::Failed)?;
-        let volume = find(client, &namespace, &claim).await?.ok_or_else(|| {
-            CommandError::NotFound(format!(
-                "no such replicated volume: {name}; list volumes with 'skein volume ls'"
-            ))
-        })?;
+        let volume = get(client, &namespace, &name).await?;
 
         let node = match node {
             Some(node) if !cancel => node,
@@ -141,6 +136,21 @@ pub async fn find(
     claim: &str,
 ) -> Result<Option<ReplicatedVolume>, CommandError> {
     Ok(list(client).await?.into_iter().find(|volume| volume.has_claim(namespace, claim)))
+}
+
+/// The replicated volume that a user has named.
+pub(super) async fn get(
+    client: &Client,
+    namespace: &str,
+    name: &str,
+) -> Result<ReplicatedVolume, CommandError> {
+    let claim = names::of_object(name).map_err(CommandError::Failed)?;
+
+    find(client, namespace, &claim).await?.ok_or_else(|| {
+        CommandError::NotFound(format!(
+            "no such replicated volume: {name}; list volumes with 'skein volume ls'"
+        ))
+    })
 }
 
 /// Like [`list`], but outlasts an election or a restart of the agent.
@@ -274,13 +284,23 @@ fn describe_move(volume: &ReplicatedVolume, node: &str) -> String {
         status => status.to_string(),
     };
 
-    with_problems(step, &volume.record.problems())
+    with_problems(step, &volume.problems())
 }
 
 /// Whether maintenance of the node must wait for this volume. A node that is down cannot get any less available.
 fn delays_maintenance(volume: &ReplicatedVolume, node: &str) -> bool {
     let has_copy = volume.record.replica_on(node).is_some();
-    has_copy && !volume.is_down(node) && !matches!(volume.status(), Status::Healthy | Status::Deleting)
+    has_copy
+        && !volume.is_down(node)
+        && !matches!(status_for_maintenance(volume, node), Status::Healthy | Status::Deleting)
+}
+
+/// A node's own impairment does not count, because it may be the reason for the maintenance.
+fn status_for_maintenance(volume: &ReplicatedVolume, node: &str) -> Status {
+    Status::of(&volume.record, |name| match volume.node_state(name) {
+        NodeState::Impaired if name == node => NodeState::Working,
+        state => state,
+    })
 }
 
 /// Waits until the volumes that have a copy on the node are healthy. The error of a timeout names the others.
@@ -316,7 +336,7 @@ pub async fn wait_until_healthy(client: &Client, node: &str, timeout: Duration) 
 }
 
 fn describe_state(volume: &ReplicatedVolume) -> String {
-    with_problems(format!("{} is {}", volume.title(), volume.status()), &volume.record.problems())
+    with_problems(format!("{} is {}", volume.title(), volume.status()), &volume.problems())
 }
 
 /// The volumes whose primary is on the node.
@@ -336,7 +356,7 @@ pub async fn move_primaries_away(client: &Client, node: &str) -> Result<(), Comm
     let mut refusals = Vec::new();
     let mut moves = Vec::new();
     for volume in primaries_on(client, node).await? {
-        if volume.status() != Status::Healthy {
+        if status_for_maintenance(&volume, node) != Status::Healthy {
             refusals.push((volume.volume.clone(), describe_state(&volume)));
             continue;
         }
@@ -382,7 +402,7 @@ mod tests {
         record.primary.state = ReplicaState::InSync;
         record.secondary.state = secondary;
 
-        ReplicatedVolume { volume: "db".into(), claim: None, record, down_nodes: Vec::new() }
+        ReplicatedVolume::new("db", record, |_| NodeState::Working)
     }
 
     #[test]
@@ -397,6 +417,15 @@ mod tests {
 
         degraded.record.request = Some(Request::Delete);
         assert!(!delays_maintenance(&degraded, "a"));
+    }
+
+    #[test]
+    fn an_impaired_node_delays_only_the_maintenance_of_the_other() {
+        let mut volume = volume(ReplicaState::InSync);
+        volume.impaired_nodes.push("b".into());
+
+        assert!(delays_maintenance(&volume, "a"));
+        assert!(!delays_maintenance(&volume, "b"));
     }
 
     #[test]

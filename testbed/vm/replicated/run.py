@@ -19,9 +19,12 @@ from pathlib import Path
 import commands
 import evidence
 import faults
+import flushes
+import health
 import lifecycle
 import maintenance
 import scale
+import sharing
 import speed
 import stack
 import systemd
@@ -30,7 +33,22 @@ from replicas import delete_workloads
 
 SKEIN = Path(os.environ.get("SKEIN_BIN") or CHECKOUT / "target/dist/skein").resolve()
 TESTBED = Path(os.environ.get("TESTBED_BIN") or CHECKOUT / "target/dist/skein-testbed").resolve()
-SECTIONS = ["faults", "many", "large", "speed", "commands", "stack", "maintenance", "lifecycle"]
+SECTIONS = [
+    "faults",
+    "flushes",
+    "damage",
+    "lasting",
+    "shared",
+    "slow-link",
+    "many",
+    "large",
+    "speed",
+    "commands",
+    "stack",
+    "maintenance",
+    "lifecycle",
+]
+SYSTEMS = ["minimal", "minimal-13", "minimal-unstable", "debian-12"]
 # It needs other machines, and so runs alone.
 SYSTEMD_SECTION = "systemd"
 # Set for the process that runs in the testbed's network.
@@ -50,7 +68,7 @@ def parse_arguments() -> argparse.Namespace:
     )
     # Three emulated machines on two cores pause often, and may be declared dead for that.
     parser.add_argument("--timeout-factor", type=int, default=3, metavar="FACTOR", help="of failure detection (default: 3)")
-    parser.add_argument("--system", choices=["minimal", "debian-12"], default="minimal", help="of the machines (default: minimal)")
+    parser.add_argument("--system", choices=SYSTEMS, default="minimal", help="of the machines (default: minimal)")
     parser.add_argument("--keep", action="store_true", help="leave the cluster running; after a failure, with its faults and volumes")
     parser.add_argument(
         "--reuse", action="store_true", help="heal, empty and use the kept cluster, and keep it; installs a changed SKEIN_BIN"
@@ -79,6 +97,7 @@ def reset(machines: Machines) -> None:
     """Undoes what an interrupted run may have left."""
     machines.heal()
     machines.on_all(f"[ ! -d {SERVICE} ] || sv up {SERVICE}; {lifecycle.RESTORE_TOOLS}; {commands.RESTORE_LINK}; {speed.REMOVE}")
+    machines.on_all(sharing.UNLIMIT_LINK)
 
     installed = machines.directory / "installed"
     if installed.read_text() != binary_version():
@@ -97,6 +116,11 @@ def reset(machines: Machines) -> None:
 def run_sections(machines: Machines, arguments: argparse.Namespace) -> None:
     sections: dict[str, Callable[[Machines], None]] = {
         "faults": lambda machines: faults.run(machines, arguments.seed, arguments.faults, arguments.kind or list(faults.KINDS)),
+        "flushes": flushes.run,
+        "damage": health.run_damage,
+        "lasting": health.run_lasting,
+        "shared": sharing.run_shared,
+        "slow-link": sharing.run_slow_link,
         "many": scale.run_many,
         "large": scale.run_large,
         "speed": speed.run,

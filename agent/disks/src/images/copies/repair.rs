@@ -61,9 +61,8 @@ pub async fn place_copies(
         holders.insert(0, cluster.name().into());
     }
 
-    // A node that has just joined knows no members before its state arrives.
-    let view = cluster.store.view();
-    let view = if view.is_empty() { cluster.store.linearizable_view().await.unwrap_or(view) } else { view };
+    // The local state may lack a join or a cordon that another node has already acknowledged.
+    let view = cluster.store.linearizable_view().await.unwrap_or_else(|| cluster.store.view());
     let nodes = nodes(&view, &cluster.suspects());
 
     let blobs_with_sources: Vec<_> = blobs.iter().map(|blob| (*blob, vec![cluster.me()])).collect();

@@ -44,7 +44,12 @@ def survive_power_cut(machines: Machines, writers: list[Writer]) -> None:
 
 
 def run_many(machines: Machines) -> None:
-    survive_power_cut(machines, [Writer(machines, number, size_mib=16) for number in range(VOLUME_COUNT)])
+    """The first round, with one volume, gives the time to compare with."""
+    writers = [Writer(machines, 0, size_mib=16)]
+    survive_power_cut(machines, writers)
+
+    writers += [Writer(machines, number, size_mib=16) for number in range(1, VOLUME_COUNT)]
+    survive_power_cut(machines, writers)
 
 
 def run_large(machines: Machines) -> None:

@@ -123,3 +123,9 @@ resource {volume} {{
         ))
     }
 }
+
+/// This node's and the peer's address in a rendered configuration, as `drbdsetup` takes them.
+pub fn addresses(text: &str) -> impl Iterator<Item = String> {
+    let addresses = text.lines().filter_map(|line| line.trim().strip_prefix("floating ")?.strip_suffix(';'));
+    addresses.map(|address| format!("ipv4:{address}"))
+}

@@ -15,9 +15,9 @@ use images::files as small_files;
 use serde::{Deserialize, Serialize};
 
 use super::commands::{self, command};
-use super::configuration::{Configuration, Endpoints};
+use super::configuration::{self, Configuration, Endpoints};
 use super::files::{self, LoopDevices};
-use super::{file_system, status};
+use super::{file_system, monitor, status};
 
 const SECTOR_BYTES: u64 = 512;
 /// Where `drbdadm` notes the configuration of each resource, to find it when the kernel calls a handler.
@@ -110,8 +110,7 @@ impl Engine {
             return Ok(None);
         }
 
-        let output = commands::run(command("drbdsetup", ["events2", "--now", "--statistics", "all"])).await?;
-        status::parse(&output, &self.volume)
+        status::parse(&monitor::current_status().await?, &self.volume)
     }
 
     pub fn is_mounted(&self) -> io::Result<bool> {
@@ -173,7 +172,11 @@ impl Engine {
     }
 
     pub async fn disconnect(&self) -> io::Result<()> {
-        self.drbdadm(&["disconnect", "--force"]).await
+        let text = fs::read_to_string(self.configuration_file())?;
+        let mut disconnect = command("drbdsetup", ["disconnect"]);
+        disconnect.args(configuration::addresses(&text)).arg("--force");
+
+        commands::run(disconnect).await.map(drop)
     }
 
     pub async fn skip_initial_sync(&self) -> io::Result<()> {
@@ -191,13 +194,13 @@ impl Engine {
     }
 
     pub async fn promote(&self) -> io::Result<()> {
-        self.drbdadm(&["primary"]).await
+        self.drbdsetup("primary", &[]).await
     }
 
     pub async fn promote_alone(&self, is_outdated: bool) -> io::Result<()> {
         fs::write(self.permit_file(), "")?;
-        let arguments: &[&str] = if is_outdated { &["primary", "--force"] } else { &["primary"] };
-        let result = self.drbdadm(arguments).await;
+        let options: &[&str] = if is_outdated { &["--force"] } else { &[] };
+        let result = self.drbdsetup("primary", options).await;
 
         small_files::remove_file(&self.permit_file())?;
         result
@@ -208,7 +211,7 @@ impl Engine {
     }
 
     pub async fn resume(&self) -> io::Result<()> {
-        self.drbdadm(&["resume-io"]).await
+        self.drbdsetup("resume-io", &[]).await
     }
 
     pub async fn detach(&self) -> io::Result<()> {
@@ -231,6 +234,13 @@ impl Engine {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             _ => small_files::remove_tree(&self.directory),
         }
+    }
+
+    /// For the steps of a failover. `drbdadm` would start two more programs for each.
+    async fn drbdsetup(&self, action: &str, options: &[&str]) -> io::Result<()> {
+        let mut drbdsetup = command("drbdsetup", [action, &self.attachment()?.port.to_string()]);
+        drbdsetup.args(options);
+        commands::run(drbdsetup).await.map(drop)
     }
 
     async fn drbdadm(&self, arguments: &[&str]) -> io::Result<()> {

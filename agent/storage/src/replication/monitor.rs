@@ -1,15 +1,40 @@
-//! Wakes a volume's worker when DRBD reports a change of its device.
+//! Reads the state of DRBD's devices, and wakes a volume's worker when its device changes.
 
 use std::io;
 use std::process::Stdio;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::sync::Mutex;
 use tracing::debug;
 
 use super::{Workers, commands, engine, status};
 
 const RESTART_DELAY: Duration = Duration::from_secs(2);
+
+/// The status of all devices, from a query that began after this call. Concurrent callers share one, because all of a
+/// node's volumes fail over at once.
+pub async fn current_status() -> io::Result<Arc<str>> {
+    static NEXT_QUERY: AtomicU64 = AtomicU64::new(0);
+    static LAST_RESULT: Mutex<Option<(u64, Arc<str>)>> = Mutex::const_new(None);
+
+    let first_valid_query = NEXT_QUERY.load(Ordering::SeqCst);
+    let mut last_result = LAST_RESULT.lock().await;
+    if let Some((query, output)) = &*last_result
+        && *query >= first_valid_query
+    {
+        return Ok(output.clone());
+    }
+
+    let query = NEXT_QUERY.fetch_add(1, Ordering::SeqCst);
+    let command = commands::command("drbdsetup", ["events2", "--now", "--statistics", "all"]);
+    let output: Arc<str> = commands::run(command).await?.into();
+
+    *last_result = Some((query, output.clone()));
+    Ok(output)
+}
 
 /// Follows DRBD's events while this node has a copy.
 pub async fn run(workers: &Workers) {

@@ -116,6 +116,7 @@ fn requests() -> Vec<Vec<u8>> {
         Request::SignToken(b"{}".to_vec()),
         Request::Incarnation { number: 1 << 50, place: "host2 (10.0.0.2)".into() },
         Request::CheckCopy { last_start: 1 << 50, place: "host4 (10.0.0.4)".into() },
+        Request::BlockChecksums { volume: text(), offset: 1 << 40, length: 1 << 25 },
     ];
 
     samples.iter().map(wire::encode).collect()

@@ -9,6 +9,7 @@ pub mod privacy;
 mod removal;
 pub mod replicated;
 pub mod tentative;
+pub mod usage;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,10 +33,11 @@ pub const EXECUTABLE: &str = "/proc/self/exe";
 /// The timeout of a job whose result is only one part of a response.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Creates, protects and removes directories, until the process ends.
+/// Creates, protects, measures and removes directories, until the process ends.
 pub async fn run(cluster: Arc<Cluster>, objects: Objects) {
     tokio::join!(
         privacy::run(&cluster),
+        usage::run(&cluster),
         removal::run(&cluster, &objects),
         tentative::run(&cluster, &objects)
     );

@@ -33,6 +33,8 @@ const JOBS: &[Handler] = &[
     Handler::of::<file_system::Remount>(),
     Handler::of::<file_system::Unmount>(),
     Handler::of::<agent_storage::replication::check::Check>(),
+    Handler::of::<agent_storage::replication::checksums::Read>(),
+    Handler::of::<agent_disks::volumes::usage::Measure>(),
     Handler::of::<volume_jobs::CreateStaging>(),
     Handler::of::<volume_jobs::Publish>(),
 ];

@@ -5,6 +5,7 @@
 
 pub mod capacity;
 pub mod check;
+pub mod checksums;
 mod commands;
 mod configuration;
 mod engine;
@@ -16,6 +17,7 @@ mod settings;
 pub mod status;
 pub mod teardown;
 mod users;
+mod verifier;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +44,7 @@ pub async fn run(host: Arc<PodHost>, seal_key: SealKey) {
     tokio::join!(
         capacity::run(&host.cluster),
         monitor::run(&workers),
+        verifier::run(&host.cluster),
         run_workers(&host, &seal_key, &workers)
     );
 }

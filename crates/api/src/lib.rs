@@ -65,6 +65,7 @@ pub mod typed;
 pub mod unsupported_fields;
 pub mod validate;
 pub mod volume_directory;
+pub mod volume_usage;
 pub mod webhooks;
 
 pub use errors::{ApiError, Cause};

@@ -3,6 +3,7 @@
 //! The format is described in docs/formats/replicated-volumes.md. `control::replication` decides how a record changes.
 
 mod status;
+mod verification;
 
 use std::collections::BTreeMap;
 
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::Object;
 use crate::typed::{AnyObject, PersistentVolume};
 pub use status::{NodeState, Status};
+pub use verification::{Differences, Mismatch, Verification, VerificationEnd, VerificationOutcome};
 
 /// The built-in StorageClass, and the name of Docker's volume driver.
 pub const CLASS: &str = "replicated";
@@ -96,6 +98,10 @@ pub struct Record {
     pub sync_percent: Option<u8>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repair: Option<Repair>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verification: Option<Verification>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mismatch: Option<Mismatch>,
 }
 
 /// The last repair of the file system that a user has asked for.
@@ -124,6 +130,8 @@ pub enum Damage {
     FileSystem,
     /// The copy works only until it is detached.
     DeletedFiles,
+    /// Writes are pending, and none completes.
+    StalledWrites,
 }
 
 /// One copy of a volume.
@@ -223,6 +231,8 @@ impl Record {
             stalled_since: None,
             sync_percent: None,
             repair: None,
+            verification: None,
+            mismatch: None,
         }
     }
 

@@ -113,8 +113,10 @@ pub const RELEASE_0_4: Version = Version(7);
 pub const START_CHECKS: Version = RELEASE_0_4;
 /// A credential's record notes its use before it expires, and its renewal.
 pub const CREDENTIAL_RENEWAL: Version = RELEASE_0_4;
-/// A replicated volume's record has its damage, its repair and the time of a stall. A retired copy can be promoted.
+/// A replicated volume's record has its damage, repair, verification and time of a stall. A retired copy can be promoted.
 pub const VOLUME_REPAIRS: Version = RELEASE_0_4;
+/// Nodes publish how much data their volumes hold.
+pub const VOLUME_USAGE: Version = RELEASE_0_4;
 
 #[cfg(test)]
 mod tests {

@@ -19,7 +19,9 @@ pub mod promotion;
 pub mod roles;
 #[cfg(test)]
 mod simulation;
+pub mod stalls;
 pub mod storage;
+pub mod verification;
 
 use api::Object;
 use api::replication::{RECORD_ANNOTATION, Record, Replica};

@@ -4,6 +4,7 @@ use api::containers::names::display_name;
 use api::replication::{self, NodeState, Record, Status};
 use api::skein_v1::Health;
 use api::typed::{ClaimPhase, Node, PersistentVolume, PersistentVolumeClaim, StorageClass};
+use api::volume_usage::VolumeUsage;
 use api::{Object, tmpfs};
 use control::class::{self, Class};
 use control::directory;
@@ -138,7 +139,7 @@ fn bound_causes(reader: &Reader<'_>, claim: &Object, volume_name: &str) -> Vec<C
     match reader.get(PersistentVolume::KIND, "", volume_name) {
         Ok(volume) => {
             let cause = match Record::of(&volume) {
-                Some(record) => replication_cause(reader, claim, &record),
+                Some(record) => replication_cause(reader, claim, &record, VolumeUsage::of(&volume)),
                 None => data_node_cause(reader, claim, &volume),
             };
             causes.extend(cause.map(|cause| cause.via(link(PersistentVolume::KIND, &volume, "Bound"))));
@@ -181,7 +182,12 @@ fn data_node_cause(reader: &Reader<'_>, claim: &Object, volume: &Object) -> Opti
     }
 }
 
-fn replication_cause(reader: &Reader<'_>, claim: &Object, record: &Record) -> Option<Cause> {
+fn replication_cause(
+    reader: &Reader<'_>,
+    claim: &Object,
+    record: &Record,
+    usage: Option<VolumeUsage>,
+) -> Option<Cause> {
     let volume = display_name(&claim.0);
     let state_of = |name: &str| match reader.get(Node::KIND, "", name) {
         Ok(node) => node_state(Some(&node)),
@@ -193,7 +199,7 @@ fn replication_cause(reader: &Reader<'_>, claim: &Object, record: &Record) -> Op
         Err(Unreadable::Forbidden) => NodeState::Working,
     };
 
-    let status = Status::of(record, state_of);
+    let status = Status::of(record, state_of).with_usage(usage);
     let (health, reason, state) = match &status {
         Status::Healthy | Status::Deleting => return None,
         Status::Creating => (Health::Progressing, "VolumeCreating", "is being created".into()),
@@ -202,6 +208,9 @@ fn replication_cause(reader: &Reader<'_>, claim: &Object, record: &Record) -> Op
         }
         Status::Repairing => (Health::Progressing, "VolumeRepairing", "is being repaired".into()),
         Status::Damaged => (Health::Failing, "VolumeDamaged", "is damaged".into()),
+        Status::Stalled => (Health::Failing, "VolumeStalled", "is stalled".into()),
+        Status::Mismatched => (Health::Degraded, "VolumeCopiesDiffer", "has copies that differ".into()),
+        Status::Full => (Health::Degraded, "VolumeFull", "is full".into()),
         Status::Degraded => (Health::Degraded, "VolumeDegraded", "has only one good copy".into()),
         Status::Waiting(node) => {
             let state = format!("waits for its copy on node {node}, which may have the newest data");
@@ -215,8 +224,16 @@ fn replication_cause(reader: &Reader<'_>, claim: &Object, record: &Record) -> Op
         return Some(cause);
     }
 
-    if status == Status::Damaged {
-        return Some(cause.remedy(&format!("Run 'skein volume repair -n {} {volume}'", claim.namespace())));
+    let arguments = format!("-n {} {volume}", claim.namespace());
+    let remedy = match status {
+        Status::Damaged => Some(format!("Run 'skein volume repair {arguments}'")),
+        Status::Stalled => Some("Repair the disk that hangs, or turn its node off".into()),
+        Status::Mismatched => Some(format!("Choose one with 'skein volume verify {arguments} --keep NODE'")),
+        Status::Full => Some(format!("Delete files, or run 'skein volume resize {arguments} SIZE'")),
+        _ => None,
+    };
+    if let Some(remedy) = remedy {
+        return Some(cause.remedy(&remedy));
     }
 
     let cause = cause.remedy("Bring its nodes back. 'skein volume ls' shows the state of both copies");

@@ -30,6 +30,7 @@ pub use bundle::BundleError;
 pub use cgroup::{CgroupError, CgroupVersion, Counters, DiskCounters, Process, Usage};
 pub use images::{Confinement, export, extract};
 pub use logs::{LogError, LogLine, LogOptions, LogReceiver, LogStream};
+pub use node::volumes::jobs::disk_usage;
 pub use node::{
     Attached, Config, DeletedPod, DeviceMount, Events, ExecEnd, ExecError, ExecSession, FileMetadata,
     FileOperation, FileSystem, FileSystemError, Input, Interrupt, JOBS, LimitError, LogRetention, OciRuntime,

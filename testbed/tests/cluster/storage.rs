@@ -5,5 +5,6 @@ pub mod durability;
 pub mod nfs;
 pub mod replicated;
 pub mod stalled_volumes;
+pub mod usage;
 pub mod volume_moves;
 pub mod volumes;

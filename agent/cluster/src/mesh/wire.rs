@@ -153,6 +153,8 @@ pub enum Request {
     /// To the agent with the sender's own key: the sender's disk was last used by this start. Answered by
     /// `DuplicateIdentity` if that proves it a copy (`agent_members::recovery::copies`). Only on `mesh::original`.
     CheckCopy { last_start: u64, place: String },
+    /// To the secondary of a replicated volume: read these bytes of its copy. From cluster version 7 on.
+    BlockChecksums { volume: String, offset: u64, length: u64 },
 }
 
 /// What an operator wants done with the cluster's keys (`crate::keyring::rotation`).
@@ -308,6 +310,8 @@ pub enum Response {
     Progress(Progress),
     /// The UIDs of pods, and the TCP addresses on which they listen.
     Listeners(Vec<(String, Vec<SocketAddr>)>),
+    /// The XXH3 of each 4 KiB, or `None` where the disk reports an error.
+    BlockChecksums(Vec<Option<u64>>),
 }
 
 /// The cluster versions that a joining node's binary supports. Sent before the `JoinRequest` from version 2 of

@@ -66,6 +66,11 @@ fn why_not_mounted(record: &Record, state_of: impl Fn(&str) -> NodeState) -> Str
         Status::Syncing(percent) => format!("its copies are being resynchronized ({percent}%)"),
         Status::Deleting => "it is being deleted".into(),
         Status::Repairing => "it is being repaired".into(),
-        Status::Healthy | Status::Degraded | Status::Damaged => "it is not mounted yet".into(),
+        Status::Healthy
+        | Status::Degraded
+        | Status::Damaged
+        | Status::Stalled
+        | Status::Mismatched
+        | Status::Full => "it is not mounted yet".into(),
     }
 }

@@ -5,6 +5,7 @@ use api::Object;
 use api::replication::{self, FINALIZER, NodeState, RECORD_ANNOTATION, Record};
 use api::skein_v1::{ClaimName, ReplicatedVolume};
 use api::typed::{Node, PersistentVolume, PersistentVolumeClaim};
+use api::volume_usage::VolumeUsage;
 use control::health;
 use raft_store::View;
 
@@ -17,7 +18,7 @@ pub fn list(view: &View) -> Vec<ReplicatedVolume> {
 pub fn describe(view: &View, volume: &Object) -> Option<ReplicatedVolume> {
     let description =
         ReplicatedVolume::new(volume.name(), Record::of(volume)?, |node| node_state(view, node));
-    Some(ReplicatedVolume { claim: bound_claim(view, volume), ..description })
+    Some(ReplicatedVolume { claim: bound_claim(view, volume), usage: VolumeUsage::of(volume), ..description })
 }
 
 pub fn node_state(view: &View, name: &str) -> NodeState {

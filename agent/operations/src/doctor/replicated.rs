@@ -171,7 +171,7 @@ pub(super) fn examine_volumes(view: &View) -> Vec<Finding> {
 /// `None` if all is well. A state that ends by itself is only a note.
 fn volume_finding(volume: &ReplicatedVolume) -> Option<Finding> {
     let status = volume.status();
-    let problems = volume.problems();
+    let problems = volume.all_problems();
 
     let remedy = match &status {
         Status::Waiting(node) => format!(
@@ -180,12 +180,18 @@ fn volume_finding(volume: &ReplicatedVolume) -> Option<Finding> {
         Status::Degraded => "It has only one good copy: start or repair the other node, or remove it with 'skein node rm' so that its copy is replaced".into(),
         Status::Damaged => "See 'skein volume repair --help'".into(),
         Status::Repairing => "Its pods start again after the repair".into(),
-        _ if !problems.is_empty() => "Correct this on the node, which keeps retrying".into(),
+        Status::Stalled => "Its pods hang until the writes complete, or the faulty node is turned off".into(),
+        Status::Mismatched => "One copy is corrupted: see 'skein volume verify --help'".into(),
+        Status::Full => "Its pods cannot store more data".into(),
+        _ if !volume.problems().is_empty() => "Correct this on the node, which keeps retrying".into(),
+        _ if !problems.is_empty() => "It can still be used".into(),
         Status::Creating | Status::Syncing(_) | Status::Deleting => "No action is needed".into(),
         Status::Healthy => return None,
     };
 
-    let is_fault = matches!(status, Status::Waiting(_) | Status::Degraded) || !problems.is_empty();
+    let is_fault =
+        matches!(status, Status::Waiting(_) | Status::Degraded | Status::Mismatched | Status::Full)
+            || !volume.problems().is_empty();
     let causes = if problems.is_empty() { String::new() } else { format!(" ({})", problems.join("; ")) };
     let text = format!("volume {}: {status}{causes}. {remedy}", volume.title());
 

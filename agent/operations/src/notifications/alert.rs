@@ -15,6 +15,7 @@ pub enum AlertName {
     VolumeDegraded,
     CredentialExpiring,
     CertificateExpiring,
+    VolumeFull,
     RolloutFailed,
     /// Sent on request, and never stored.
     Test,

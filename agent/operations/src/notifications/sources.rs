@@ -18,6 +18,7 @@ use api::fitness::{self, Cause};
 use api::replication::{NodeState, Record, Status};
 use api::skein_v1::{BackupResult, CredentialInfo};
 use api::typed::{ConditionStatus, Deployment, Node, PersistentVolume, Secret, User};
+use api::volume_usage::{NEARLY_FULL_PERCENT, VolumeUsage};
 use api::{Object, duration, keys};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -30,6 +31,8 @@ use super::alert::{Alert, AlertId, AlertName, one_line};
 const TLS_SECRET_TYPE: &str = "kubernetes.io/tls";
 /// A certificate is reported in the last fifth of its lifetime, and at most this long before its end. Issuers renew earlier.
 const EXPIRY_NOTICE_S: i64 = 14 * 86_400;
+/// The alert for a full volume ends below this, so that it does not flap.
+const RELIEVED_PERCENT: u8 = 85;
 /// The reason of a Deployment's `Progressing` condition after a successful rollout.
 const ROLLOUT_COMPLETE: &str = "NewReplicaSetAvailable";
 
@@ -60,6 +63,7 @@ struct VolumeSummary {
     /// `NAMESPACE/NAME`.
     claim: String,
     record: Record,
+    used_percent: Option<u8>,
 }
 
 #[derive(PartialEq)]
@@ -157,6 +161,7 @@ impl Sources {
         let mut observations: Observations = self.deployments.values().cloned().collect();
         observations.extend(self.nodes.values().flat_map(observe_node));
         observations.extend(self.volumes.values().filter_map(|volume| self.observe_volume(volume)));
+        observations.extend(self.volumes.values().filter_map(observe_usage));
         observations.extend(observe_backups(view, now));
         observations.extend(self.credentials.iter().filter_map(|info| observe_credential(info, now)));
 
@@ -176,14 +181,16 @@ impl Sources {
         summary.map_or(NodeState::Down, |summary| summary.state)
     }
 
-    fn observe_volume(&self, VolumeSummary { name, claim, record }: &VolumeSummary) -> Option<Entry> {
+    fn observe_volume(&self, VolumeSummary { name, claim, record, .. }: &VolumeSummary) -> Option<Entry> {
         let id = AlertId { name: AlertName::VolumeDegraded, subject: format!("persistentvolume/{name}") };
         let (reason, state) = match Status::of(record, |node| self.node_state(node)) {
-            Status::Healthy | Status::Deleting => return None,
+            Status::Healthy | Status::Full | Status::Deleting => return None,
             Status::Creating | Status::Syncing(_) | Status::Repairing => {
                 return Some((id, Observation::Undecided));
             }
             Status::Damaged => ("Damaged", "has a damaged file system".into()),
+            Status::Stalled => ("Stalled", "completes no writes".into()),
+            Status::Mismatched => ("Mismatched", "has copies that differ".into()),
             Status::Degraded => ("Degraded", "has only one good copy".into()),
             Status::Waiting(node) => ("Waiting", format!("cannot be used until its copy on {node} is back")),
         };
@@ -191,7 +198,8 @@ impl Sources {
         let summary = format!("The replicated volume of {claim} {state}. See 'skein doctor'.");
         let has_lost_node =
             record.replicas().iter().any(|replica| self.node_state(&replica.node) == NodeState::Down);
-        let has_damage = record.replicas().iter().any(|replica| replica.damage.is_some());
+        let has_damage =
+            record.mismatch.is_some() || record.replicas().iter().any(|replica| replica.damage.is_some());
 
         Some(entry(
             id,
@@ -223,8 +231,25 @@ fn summarize_volume(volume: &Object) -> Option<VolumeSummary> {
     let record = Record::of(volume)?;
     let claim = PersistentVolume::of(volume).spec().claim_ref();
     let claim = format!("{}/{}", claim.namespace(), claim.name());
+    let used_percent = VolumeUsage::of(volume).and_then(|usage| usage.percent);
 
-    Some(VolumeSummary { name: volume.name().into(), claim, record })
+    Some(VolumeSummary { name: volume.name().into(), claim, record, used_percent })
+}
+
+fn observe_usage(VolumeSummary { name, claim, used_percent, .. }: &VolumeSummary) -> Option<Entry> {
+    let id = AlertId { name: AlertName::VolumeFull, subject: format!("persistentvolume/{name}") };
+    let percent = (*used_percent)?;
+    let reason = match percent {
+        0..RELIEVED_PERCENT => return None,
+        RELIEVED_PERCENT..NEARLY_FULL_PERCENT => return Some((id, Observation::Undecided)),
+        NEARLY_FULL_PERCENT..100 => "NearlyFull",
+        100.. => "Full",
+    };
+
+    let summary = format!(
+        "The replicated volume of {claim} is {percent}% full. Delete files, or run 'skein volume resize'."
+    );
+    Some(entry(id, reason, &summary, Observation::Problem))
 }
 
 fn summarize_secret(secret: &Object) -> Option<SecretSummary> {

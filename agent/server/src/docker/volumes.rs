@@ -14,9 +14,10 @@ use api::Object;
 use api::containers::{self, ANONYMOUS, NAME, NAMED, VOLUME, names};
 use api::errors::ApiError;
 use api::nfs::DriverOptions;
-use api::replication;
+use api::replication::{self, VerificationOutcome};
 use api::skein_v1::ReplicatedVolume;
 use api::typed::{PersistentVolume, PersistentVolumeClaim, StorageClass};
+use api::volume_usage::VolumeUsage;
 use control::directory::{self, DIRECTORY_FINALIZER, MOVE_PHASE, MOVING_TO};
 use control::{features, tentative};
 use docker_compat::create::VolumeRequest;
@@ -96,6 +97,13 @@ fn describe_storage(cx: Context<'_>, view: &View, claim: &Object) -> Value {
     if let Some(replicated_volume) = replicated::describe(view, &bound_volume) {
         volume["Status"] = replication_status(&replicated_volume, claim);
     }
+    // Docker's local volumes have no `Status`.
+    if let Some(usage) = VolumeUsage::of(&bound_volume).filter(|_| cx.scope == Scope::Cluster) {
+        volume["Status"]["UsedBytes"] = json!(usage.bytes);
+        if let Some(percent) = usage.percent {
+            volume["Status"]["UsedPercent"] = json!(percent);
+        }
+    }
     if let Some(node) = bound_volume.annotation(MOVING_TO) {
         volume["Status"]["MovingTo"] = json!(node);
         volume["Status"]["Phase"] = json!(bound_volume.annotation(MOVE_PHASE));
@@ -119,7 +127,7 @@ fn replication_status(volume: &ReplicatedVolume, claim: &Object) -> Value {
     });
 
     let resize_error = api::replication::resize_error(claim);
-    let mut problems = volume.problems();
+    let mut problems = volume.all_problems();
     problems.extend(resize_error.map(String::from));
 
     let mut status = json!({
@@ -137,6 +145,15 @@ fn replication_status(volume: &ReplicatedVolume, claim: &Object) -> Value {
     }
     if let Some(node) = &record.destination {
         status["MovingTo"] = json!(node);
+    }
+    if let Some(verification) = &record.verification {
+        match &verification.end {
+            None => status["VerifiedPercent"] = json!(verification.percent_of(record.file_system_size)),
+            Some(end) if end.outcome == VerificationOutcome::Complete => {
+                status["VerifiedAt"] = json!(end.time)
+            }
+            Some(_) => {}
+        }
     }
     status
 }

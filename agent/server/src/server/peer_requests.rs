@@ -26,6 +26,7 @@ use agent_members::recovery::{Recovery, consistency};
 use agent_network::network::{FabricHandle, draining};
 use agent_objects::access::tokens::issue;
 use agent_pods::builds::commit;
+use agent_storage::replication::checksums;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quinn::{RecvStream, SendStream};
@@ -109,6 +110,7 @@ fn is_periodic(request: &Request) -> bool {
         Request::Exchange(_)
             | Request::Incarnation { .. }
             | Request::Checksums
+            | Request::BlockChecksums { .. }
             | Request::Clocks
             | Request::Progress { .. }
             | Request::ConfirmLeases
@@ -231,6 +233,9 @@ async fn handle(
         Request::StopDrill { id } => peers.drills.handle_stop(&id).await,
         Request::CopyVolume { id, volume } => {
             return agent_storage::volume_moves::serve(&peers.mover, from, &id, &volume, send, receive).await;
+        }
+        Request::BlockChecksums { volume, offset, length } => {
+            checksums::serve(cluster, from, &volume, checksums::Range { offset, length }).await
         }
         Request::MoveProgress { id } => peers.mover.progress(&id),
         Request::Backup(job) => return peers.backups.serve_job(&job, send).await,

@@ -359,7 +359,11 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         Endpoint::ClearVolumeDestination(volume) => skein("delete", "volumemoves").named("", volume),
         // Unlike a move, it loses data.
         Endpoint::PromoteVolume(volume) => skein("create", "volumemoves/promote").named("", volume),
-        Endpoint::RepairVolume(volume) => skein("create", "volumemoves/repair").named("", volume),
+        Endpoint::RepairVolume(volume) | Endpoint::KeepVolumeCopy(volume) => {
+            skein("create", "volumemoves/repair").named("", volume)
+        }
+        Endpoint::VerifyVolume(volume) => skein("create", "volumemoves/verify").named("", volume),
+        Endpoint::CancelVolumeVerification(volume) => skein("delete", "volumemoves/verify").named("", volume),
         Endpoint::CancelVolumePromotion(volume) => skein("delete", "volumemoves/promote").named("", volume),
         Endpoint::ConvertVolume => skein("create", "volumemoves"),
         Endpoint::GetVolumeMove(id) => skein("get", "volumemoves").named("", id),

@@ -378,6 +378,11 @@ async fn dispatch(
         Endpoint::PromoteVolume(volume) => {
             replicated::promote(objects, volume, read_json(request).await?).await
         }
+        Endpoint::VerifyVolume(volume) => replicated::verify(objects, volume).await,
+        Endpoint::CancelVolumeVerification(volume) => replicated::cancel_verification(objects, volume).await,
+        Endpoint::KeepVolumeCopy(volume) => {
+            replicated::keep(objects, volume, read_json(request).await?).await
+        }
         Endpoint::RepairVolume(volume) => replicated::repair(objects, volume).await,
         Endpoint::CancelVolumePromotion(volume) => replicated::cancel_promotion(objects, volume).await,
 

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::commands::{command, run_blocking};
 use super::settings;
 
-const DATA: &str = "data";
+pub(super) const DATA: &str = "data";
 const METADATA: &str = "metadata";
 /// The metadata file gets its name last, so a copy that has both files is complete.
 const NEW_METADATA: &str = "metadata.new";

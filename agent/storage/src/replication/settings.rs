@@ -6,6 +6,8 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use control::replication::stalls::WriteCounters;
+
 fn attribute_path(device: &Path, attribute: &str) -> PathBuf {
     Path::new("/sys/block").join(device.file_name().unwrap_or_default()).join(attribute)
 }
@@ -50,4 +52,14 @@ pub fn has_file_system_errors(minor: u16) -> io::Result<bool> {
 pub fn has_barriers(minor: u16) -> io::Result<bool> {
     let options = fs::read_to_string(format!("/proc/fs/ext4/drbd{minor}/options"))?;
     Ok(!options.lines().any(|option| option == "nobarrier"))
+}
+
+/// They are zero if the device is gone.
+pub fn write_counters(minor: u16) -> io::Result<WriteCounters> {
+    let field = |file: &str, index: usize| -> io::Result<u64> {
+        let Some(text) = read(format!("/sys/block/drbd{minor}/{file}"))? else { return Ok(0) };
+        text.split_whitespace().nth(index).unwrap_or_default().parse().map_err(io::Error::other)
+    };
+
+    Ok(WriteCounters { pending: field("inflight", 1)?, completed_ms: field("stat", 7)? })
 }

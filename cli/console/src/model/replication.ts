@@ -8,7 +8,7 @@ interface Replica {
   state: string;
   problem?: string;
   storageProblem?: string;
-  damage?: "FileSystem" | "DeletedFiles";
+  damage?: "FileSystem" | "DeletedFiles" | "StalledWrites";
 }
 
 export interface ReplicationRecord {
@@ -18,6 +18,7 @@ export interface ReplicationRecord {
   request?: unknown;
   syncPercent?: number;
   repair?: { outcome?: unknown };
+  mismatch?: unknown;
 }
 
 export type CopyNodeState = "working" | "impaired" | "down";
@@ -45,6 +46,15 @@ export function recordOf({ metadata, spec }: Volume): ReplicationRecord | undefi
   }
 }
 
+/** This mirrors `api::volume_usage::VolumeUsage::is_full`. */
+export function isFull({ metadata }: Volume): boolean {
+  try {
+    return (JSON.parse(metadata.annotations?.["skein.dev/usage"] ?? "{}") as { percent?: number }).percent === 100;
+  } catch {
+    return false;
+  }
+}
+
 /** What the nodes report as wrong, each with the node's name. */
 function problemsOf({ primary, secondary }: ReplicationRecord) {
   return [primary, secondary].flatMap(({ node, problem, storageProblem }) =>
@@ -53,7 +63,11 @@ function problemsOf({ primary, secondary }: ReplicationRecord) {
 }
 
 /** The reason lists the problems. */
-export function replicationHealth(record: ReplicationRecord, stateOf: (node: string) => CopyNodeState): Health {
+export function replicationHealth(
+  record: ReplicationRecord,
+  hasNoSpace: boolean,
+  stateOf: (node: string) => CopyNodeState,
+): Health {
   const { primary, secondary, request, syncPercent, repair } = record;
   const isDown = (node: string) => stateOf(node) === "down";
 
@@ -75,8 +89,10 @@ export function replicationHealth(record: ReplicationRecord, stateOf: (node: str
   if (record.fileSystemSize === 0 && !isMissing(secondary)) return health("busy", "Creating");
   if (primary.state === "InSync" && repair && repair.outcome === undefined) return health("busy", "Repairing");
   if (primary.damage === "FileSystem") return health("bad", "Damaged");
+  if (primary.damage === "StalledWrites") return health("bad", "Stalled");
   if (!isMissing(secondary) && syncPercent !== undefined) return health("busy", `Syncing ${syncPercent}%`);
   if (primary.state !== "InSync" && !isSecondaryGood) return health("bad", `Waiting for ${secondary.node}`);
-  if (isGood(primary) && isSecondaryGood && !hasDeletedFiles) return health("good", "Healthy");
-  return health("warn", "Degraded");
+  if (!isGood(primary) || !isSecondaryGood || hasDeletedFiles) return health("warn", "Degraded");
+  if (record.mismatch) return health("warn", "Mismatched");
+  return hasNoSpace ? health("warn", "Full") : health("good", "Healthy");
 }

@@ -6,7 +6,7 @@ import { CLAIMS, NODES, VOLUMES } from "../api/resources";
 import type { Claim, Pod, Volume } from "../api/types";
 import { quantity } from "../model/format";
 import { diagnosed, type Health, type Tone } from "../model/health";
-import { copyNodeState, recordOf, replicationHealth, type ReplicationRecord } from "../model/replication";
+import { copyNodeState, isFull, recordOf, replicationHealth, type ReplicationRecord } from "../model/replication";
 import { type Route, scope } from "../router";
 import { useStore } from "../store";
 import { Link, Note, Page } from "../ui/basics";
@@ -47,7 +47,7 @@ function ReplicatedVolumes({ source }: { source: Snapshot<Replicated> }) {
     if (node) return copyNodeState(node);
     return nodes.state === "live" ? "down" : "working";
   };
-  const healthOf = ({ record }: Replicated) => replicationHealth(record, stateOf);
+  const healthOf = ({ record, volume }: Replicated) => replicationHealth(record, isFull(volume), stateOf);
   const titleOf = ({ volume }: Replicated) => claimOf(volume) || volume.metadata.name;
 
   return (

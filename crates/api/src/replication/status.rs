@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::{Damage, Record, Replica, ReplicaState};
+use crate::volume_usage::VolumeUsage;
 
 /// What a node can do for its copy. `control::health::node_state` is the only definition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,6 +39,12 @@ pub enum Status {
     Waiting(String),
     /// Its file system has errors, or cannot be mounted.
     Damaged,
+    /// Its writes do not complete.
+    Stalled,
+    /// Both copies receive every write, but a verification has found that they differ.
+    Mismatched,
+    /// It would be healthy, but has no free space. Only [`Status::with_usage`] returns this.
+    Full,
     Repairing,
     Deleting,
 }
@@ -68,15 +75,22 @@ impl Status {
             Status::Repairing
         } else if primary.damage == Some(Damage::FileSystem) {
             Status::Damaged
+        } else if primary.damage == Some(Damage::StalledWrites) {
+            Status::Stalled
         } else if !is_secondary_missing && let Some(percent) = record.sync_percent {
             Status::Syncing(percent)
         } else if primary.state != ReplicaState::InSync && !is_secondary_good {
             Status::Waiting(secondary.node.clone())
         } else if primary.can_continue_alone(primary_node) && is_secondary_good && !has_deleted_files {
-            Status::Healthy
+            if record.mismatch.is_some() { Status::Mismatched } else { Status::Healthy }
         } else {
             Status::Degraded
         }
+    }
+
+    /// For reports. Drains and moves need not wait for free space.
+    pub fn with_usage(self, usage: Option<VolumeUsage>) -> Status {
+        if self == Status::Healthy && usage.is_some_and(VolumeUsage::is_full) { Status::Full } else { self }
     }
 }
 
@@ -89,6 +103,9 @@ impl fmt::Display for Status {
             Status::Degraded => f.write_str("Degraded"),
             Status::Waiting(node) => write!(f, "Waiting for {node}"),
             Status::Damaged => f.write_str("Damaged"),
+            Status::Stalled => f.write_str("Stalled"),
+            Status::Mismatched => f.write_str("Mismatched"),
+            Status::Full => f.write_str("Full"),
             Status::Repairing => f.write_str("Repairing"),
             Status::Deleting => f.write_str("Deleting"),
         }

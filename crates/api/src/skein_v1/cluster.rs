@@ -48,7 +48,7 @@ pub struct ClusterStatus<Images> {
     /// Absent unless an address or a name is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub api_address: Option<ApiAddress>,
-    /// The replicated volumes that are not healthy. Absent if there is none.
+    /// The replicated volumes that are not healthy, or nearly full. Absent if there is none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unhealthy_volumes: Vec<super::UnhealthyVolume>,
     /// The credentials in use that expire soon or have just expired, earliest first. Absent if there is none.

@@ -233,6 +233,9 @@ endpoints! {
     PromoteVolume(volume) = POST ["replicated-volumes", volume, "promote"];
     CancelVolumePromotion(volume) = DELETE ["replicated-volumes", volume, "promote"];
     RepairVolume(volume) = POST ["replicated-volumes", volume, "repair"];
+    VerifyVolume(volume) = POST ["replicated-volumes", volume, "verification"];
+    CancelVolumeVerification(volume) = DELETE ["replicated-volumes", volume, "verification"];
+    KeepVolumeCopy(volume) = POST ["replicated-volumes", volume, "keep"];
 
     // Networks.
     ListNetworks = GET ["networks"];

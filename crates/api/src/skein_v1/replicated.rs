@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::replication::{NodeState, Record, Status};
+use crate::replication::{NodeState, Record, Status, Verification, VerificationOutcome};
+use crate::volume_usage::VolumeUsage;
 
 /// An item of `GET /replicated-volumes`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +21,8 @@ pub struct ReplicatedVolume {
     /// Those that are up, but could not take the volume over.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub impaired_nodes: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage: Option<VolumeUsage>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +32,7 @@ pub struct ClaimName {
 }
 
 impl ReplicatedVolume {
-    /// Without its claim.
+    /// Without its claim and its usage.
     pub fn new(name: &str, record: Record, state_of: impl Fn(&str) -> NodeState) -> ReplicatedVolume {
         let current_nodes = record.replicas().map(|replica| replica.node.as_str());
         let retired_node = record.pending_promotion().filter(|node| !current_nodes.contains(node));
@@ -44,7 +47,7 @@ impl ReplicatedVolume {
             }
         }
 
-        ReplicatedVolume { volume: name.into(), claim: None, record, down_nodes, impaired_nodes }
+        ReplicatedVolume { volume: name.into(), claim: None, record, down_nodes, impaired_nodes, usage: None }
     }
 
     pub fn node_state(&self, node: &str) -> NodeState {
@@ -62,7 +65,7 @@ impl ReplicatedVolume {
     }
 
     pub fn status(&self) -> Status {
-        Status::of(&self.record, |node| self.node_state(node))
+        Status::of(&self.record, |node| self.node_state(node)).with_usage(self.usage)
     }
 
     /// What is wrong with the copies, and with their nodes.
@@ -73,6 +76,30 @@ impl ReplicatedVolume {
         }
         for node in &self.impaired_nodes {
             problems.push(format!("{node} could not continue alone: see 'skein why node/{node}'"));
+        }
+
+        problems
+    }
+
+    /// [`Self::problems`], followed by those of the data, which no operation waits for.
+    pub fn all_problems(&self) -> Vec<String> {
+        let record = &self.record;
+        let mut problems = self.problems();
+
+        if let Some(mismatch) = &record.mismatch {
+            problems
+                .push(format!("{}: choose one with 'skein volume verify --keep NODE'", mismatch.differences));
+        }
+        if let Some(VerificationOutcome::Failed(reason)) =
+            record.verification.as_ref().and_then(Verification::outcome)
+        {
+            problems.push(format!("the copies could not be compared: {reason}"));
+        }
+
+        let is_growing = record.file_system_size < record.size;
+        let high_usage = self.usage.filter(|usage| usage.is_nearly_full() && !is_growing);
+        if let Some(percent) = high_usage.and_then(|usage| usage.percent) {
+            problems.push(format!("it is {percent}% full: delete files, or run 'skein volume resize'"));
         }
 
         problems
@@ -90,14 +117,18 @@ impl ReplicatedVolume {
         }
     }
 
-    /// `None` if it is healthy.
+    /// `None` if it is healthy, and not nearly full.
     pub fn unhealthy(&self) -> Option<UnhealthyVolume> {
         let status = self.status();
-        if status == Status::Healthy {
+        if status == Status::Healthy && !self.usage.is_some_and(VolumeUsage::is_nearly_full) {
             return None;
         }
 
-        Some(UnhealthyVolume { name: self.title(), status: status.to_string(), problems: self.problems() })
+        Some(UnhealthyVolume {
+            name: self.title(),
+            status: status.to_string(),
+            problems: self.all_problems(),
+        })
     }
 }
 
@@ -125,4 +156,13 @@ pub struct PromoteRequest {
     pub node: String,
     /// Without it, the request fails with a description of what would be lost.
     pub accept_data_loss: bool,
+}
+
+/// `POST /replicated-volumes/VOLUME/keep`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct KeepRequest {
+    pub node: String,
+    /// Only check the choice. The node need not have the primary yet.
+    pub dry_run: bool,
 }

@@ -13,6 +13,7 @@ pub fn adopted(record: &Record, store: &str) -> Record {
     next.request = None;
     next.repair = None;
     next.sync_percent = None;
+    withdraw_choice(&mut next);
     next
 }
 
@@ -61,7 +62,21 @@ pub fn switched(record: &Record) -> Record {
     let mut next = record.clone();
     std::mem::swap(&mut next.primary, &mut next.secondary);
     next.request = None;
+    withdraw_choice(&mut next);
     next
+}
+
+/// A user's choice between differing copies must not take effect later, in another situation.
+fn withdraw_choice(record: &mut Record) {
+    if let Some(mismatch) = &mut record.mismatch {
+        mismatch.keep = None;
+    }
+}
+
+/// For a record whose secondary starts empty.
+fn forget_differences(record: &mut Record) {
+    record.mismatch = None;
+    record.verification.take_if(|verification| verification.end.is_none());
 }
 
 /// The primary continues alone. This also settles the current request, unless that is for a user's promotion.
@@ -91,6 +106,7 @@ pub fn with_new_secondary(record: &Record, node: &str) -> Record {
     let old_secondary = std::mem::replace(&mut next.secondary, Replica::new(node, ReplicaState::New));
     next.retired.push(old_secondary.node);
     next.retired.retain(|retired| retired != node);
+    forget_differences(&mut next);
     next
 }
 
@@ -102,6 +118,7 @@ pub fn forcibly_promoted(record: &Record, node: &str) -> Record {
     next.secondary = Replica::new(&next.secondary.node, ReplicaState::New);
     next.request = None;
     next.sync_percent = None;
+    forget_differences(&mut next);
     next
 }
 

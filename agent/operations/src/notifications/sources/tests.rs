@@ -241,3 +241,19 @@ fn pods_and_other_routine_changes_cause_no_plan() {
 
     assert!(!fixture.sources.advance_to(&fixture.bed.view()));
 }
+
+#[test]
+fn full_volume_is_reported_until_it_has_space_again() {
+    let mut fixture = Fixture::new();
+    let spec = json!({"csi": {"driver": PROVISIONER}, "claimRef": {"namespace": "shop", "name": "db"}});
+    fixture.bed.create("PersistentVolume", json!({"metadata": {"name": "pv"}, "spec": spec}));
+    fixture.set_record(&Record::new(0, 1, "a", "b"));
+
+    for (percent, expected) in [(90, "NearlyFull"), (100, "Full"), (85, "?"), (84, "")] {
+        let usage = json!({"bytes": 1, "percent": percent}).to_string();
+        fixture.bed.change("PersistentVolume", "pv", |volume| {
+            volume.set_annotation(api::volume_usage::ANNOTATION, &usage)
+        });
+        assert_eq!(fixture.state(AlertName::VolumeFull), expected);
+    }
+}

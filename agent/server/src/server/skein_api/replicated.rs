@@ -7,12 +7,12 @@ use agent_cluster::clock;
 use agent_cluster::store::{self, Attempts, TransactError, TransactionBuilder};
 use agent_objects::objects::{Freshness, Objects, Target, replicated, write_error};
 use api::errors::ApiError;
-use api::replication::{Record, Repair, Request};
-use api::skein_v1::{DestinationRequest, PromoteRequest, ReplicatedVolume};
+use api::replication::{Record, Repair, Request, VerificationEnd, VerificationOutcome};
+use api::skein_v1::{DestinationRequest, KeepRequest, PromoteRequest, ReplicatedVolume};
 use api::typed::PersistentVolume;
 use api::{Object, keys};
 use control::moves::{self, Readiness, destination};
-use control::replication::promotion;
+use control::replication::{promotion, verification};
 use control::{Now, directory, features};
 use raft_store::View;
 
@@ -122,27 +122,106 @@ pub async fn cancel_promotion(objects: &Objects, name: &str) -> Reply {
 
 /// Asks the primary to repair the file system, unless it is doing so. Responds with the volume.
 pub async fn repair(objects: &Objects, name: &str) -> Reply {
-    let mut attempts = Attempts::default();
-    while attempts.next().await.is_some() {
-        let view = objects.view(Freshness::Linearizable).await?;
-        require_upgrade(&view, "a repair")?;
-
-        let volume = find(&view, name)?;
-        let description = replicated::describe(&view, &volume).ok_or_else(|| not_replicated(name))?;
+    change_record(objects, name, "a repair", &|volume, description| {
         let record = &description.record;
 
         // A request that had to wait would kill the pods at an unexpected time.
         let is_served = record.primary.can_continue_alone(description.node_state(&record.primary.node));
-        if !is_served || !record.is_formatted() || record.is_ending() || directory::is_moving(&volume) {
-            return Err(ApiError::BadRequest(format!(
+        if !is_served || !record.is_formatted() || record.is_ending() || directory::is_moving(volume) {
+            return Err(format!(
                 "volume {0} cannot be repaired while its primary is unavailable, or while it is being created, converted or deleted: see 'skein volume inspect {0}'",
-                user_name(&description)
-            )));
+                user_name(description)
+            ));
+        }
+        if record.mismatch.is_some() && !record.is_primary_chosen() {
+            return Err(format!(
+                "the copies of volume {0} differ, and a repair would also change the one that may be intact: first run 'skein volume verify {0} --keep NODE'",
+                user_name(description)
+            ));
         }
 
         let id = record.pending_repair().unwrap_or(record.epoch);
-        let change = |record| Record { repair: Some(Repair { id, outcome: None }), ..record };
-        if let Some(volumes) = write(objects, &view, &[volume], change).await? {
+        Ok(Record { repair: Some(Repair { id, outcome: None }), ..record.clone() })
+    })
+    .await
+}
+
+/// Asks the primary to compare the copies, unless a user has done so already. Responds with the volume.
+pub async fn verify(objects: &Objects, name: &str) -> Reply {
+    change_record(objects, name, "a verification", &|_, volume| {
+        let record = volume.record.clone();
+        if record.pending_verification().is_some_and(|pending| pending.is_requested) {
+            return Ok(record);
+        }
+        if !verification::is_comparable(volume) {
+            return Err(format!(
+                "volume {0} can be verified only while both copies are available and in sync: see 'skein volume inspect {0}'",
+                user_name(volume)
+            ));
+        }
+
+        Ok(verification::started(record, clock::agreed(), true))
+    })
+    .await
+}
+
+pub async fn cancel_verification(objects: &Objects, name: &str) -> Reply {
+    change_record(objects, name, "a verification", &|_, volume| {
+        let mut record = volume.record.clone();
+        let Some(pending) = record.verification.as_mut().filter(|verification| verification.end.is_none())
+        else {
+            return Err(format!("volume {} is not being verified", user_name(volume)));
+        };
+
+        pending.end =
+            Some(VerificationEnd { time: clock::agreed(), outcome: VerificationOutcome::Cancelled });
+        Ok(record)
+    })
+    .await
+}
+
+/// Has the secondary rebuilt from a primary that differs from it.
+pub async fn keep(objects: &Objects, name: &str, KeepRequest { node, dry_run }: KeepRequest) -> Reply {
+    change_record(objects, name, "the choice of a copy", &|_, volume| {
+        let name = user_name(volume);
+        verification::check_choice(name, volume, &node)?;
+
+        let mut record = volume.record.clone();
+        if dry_run {
+            return Ok(record);
+        }
+        if record.primary.node != node {
+            return Err(format!(
+                "the copy on {node} is not the primary: first run 'skein volume move {name} {node}'"
+            ));
+        }
+
+        if let Some(mismatch) = &mut record.mismatch {
+            mismatch.keep = Some(node.clone());
+        }
+        Ok(record)
+    })
+    .await
+}
+
+/// Returns a volume's next record, or why the request is refused.
+type Decision<'a> = dyn Fn(&Object, &ReplicatedVolume) -> Result<Record, String> + Sync + 'a;
+
+/// For the operations that need [`features::VOLUME_REPAIRS`]. Responds with a list of the one volume.
+async fn change_record(objects: &Objects, name: &str, operation: &str, decide: &Decision<'_>) -> Reply {
+    let mut attempts = Attempts::default();
+    while attempts.next().await.is_some() {
+        let view = objects.view(Freshness::Linearizable).await?;
+        require_upgrade(&view, operation)?;
+
+        let volume = find(&view, name)?;
+        let description = replicated::describe(&view, &volume).ok_or_else(|| not_replicated(name))?;
+        let record = decide(&volume, &description).map_err(ApiError::BadRequest)?;
+        if record == description.record {
+            return http::reply(200, &[description]);
+        }
+
+        if let Some(volumes) = write(objects, &view, &[volume], |_| record.clone()).await? {
             return http::reply(200, &volumes);
         }
     }

@@ -5,13 +5,15 @@ use std::{fs, io};
 
 use agent_disks::volumes::run_job;
 use api::replication::{Damage, RepairOutcome};
+use control::replication::stalls::WriteCounters;
+use control::replication::verification::Checksum;
 use images::files as small_files;
 use tracing::warn;
 
 use super::Engine;
 use crate::replication::check::{Check, Mode, Verdict};
 use crate::replication::file_system::{Mount, MountOutcome, Remount};
-use crate::replication::settings;
+use crate::replication::{checksums, files, settings};
 
 impl Engine {
     /// Exists from an automatic check until a mount succeeds, so that the check is not repeated with every attempt.
@@ -64,6 +66,14 @@ impl Engine {
             return Ok(Some(Damage::DeletedFiles));
         }
         Ok(settings::has_file_system_errors(attachment.port)?.then_some(Damage::FileSystem))
+    }
+
+    pub fn write_counters(&self) -> io::Result<WriteCounters> {
+        self.minor()?.map_or(Ok(WriteCounters::default()), settings::write_counters)
+    }
+
+    pub async fn checksums(&self, range: checksums::Range) -> io::Result<Vec<Checksum>> {
+        run_job(checksums::Read { file: self.attachment()?.directory.join(files::DATA), range }).await
     }
 
     /// `None` if the file system is still in use.

@@ -7,6 +7,7 @@ use agent_cluster::clock;
 use agent_disks::volumes;
 use api::replication::{Damage, Record, Repair, RepairOutcome, ReplicaState};
 use control::features;
+use control::replication::stalls::{STALL_TIMEOUT_MS, StallDetector};
 use control::replication::storage::{self, Action};
 use tracing::{info, warn};
 
@@ -23,6 +24,7 @@ struct Storage<'a> {
     worker: &'a Worker<'a>,
     retries: Retries,
     is_mounting: bool,
+    stalls: StallDetector,
     last_damage: Option<Damage>,
     /// If the commit of a repair's outcome loses to another, only the commit is repeated.
     last_repair: Option<Repair>,
@@ -35,13 +37,14 @@ pub async fn run(worker: &Worker<'_>) {
         worker,
         retries: Retries::default(),
         is_mounting: false,
+        stalls: StallDetector::default(),
         last_damage: None,
         last_repair: None,
     };
 
     loop {
         if tokio::time::timeout(INSPECTION_INTERVAL, snapshots.changed()).await.is_err() {
-            if worker.engine.damage().ok() != Some(storage.last_damage) {
+            if storage.inspect().ok() != Some(storage.last_damage) {
                 worker.wake.notify_one();
             }
             continue;
@@ -73,12 +76,19 @@ pub async fn run(worker: &Worker<'_>) {
 }
 
 impl Storage<'_> {
+    fn inspect(&mut self) -> io::Result<Option<Damage>> {
+        let engine = &self.worker.engine;
+        let is_stalled = self.stalls.observe(clock::millis(), engine.write_counters()?);
+
+        Ok(engine.damage()?.or(is_stalled.then_some(Damage::StalledWrites)))
+    }
+
     /// Returns whether there was anything to do.
     async fn pass(&mut self, snapshot: &Snapshot) -> io::Result<bool> {
         let facts = self.worker.facts(snapshot)?;
         let actions = storage::plan(snapshot.record(), &facts);
         self.is_mounting = actions.contains(&Action::Mount);
-        self.last_damage = self.worker.engine.damage()?;
+        self.last_damage = self.inspect()?;
 
         for action in &actions {
             if self.perform(snapshot, action).await? == Progress::Interrupted {
@@ -180,5 +190,9 @@ fn describe(damage: Damage) -> String {
     match damage {
         Damage::FileSystem => "its file system has errors: run 'skein volume repair'".into(),
         Damage::DeletedFiles => "the copy's files were deleted, so it would not survive a reboot".into(),
+        Damage::StalledWrites => format!(
+            "no write has completed for {} seconds: check the disks and the kernel's log on both nodes",
+            STALL_TIMEOUT_MS / 1000
+        ),
     }
 }

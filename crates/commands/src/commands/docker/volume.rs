@@ -7,6 +7,7 @@ pub mod moves;
 mod repair;
 pub mod replicated;
 mod resize;
+mod verify;
 
 use api::skein_v1::Endpoint;
 use api::skein_v1::pruning::PrunedVolumes;
@@ -22,9 +23,10 @@ use crate::client::Client;
 use crate::commands::CommandError;
 use crate::output;
 
-const DEFAULT_TABLE_FORMAT: &str = r"table {{.Driver}}\t{{.Name}}\t{{.Node}}";
+const DEFAULT_TABLE_FORMAT: &str = r"table {{.Driver}}\t{{.Name}}\t{{.Node}}\t{{.Used}}";
 /// Used instead if a listed volume is replicated.
-const REPLICATED_TABLE_FORMAT: &str = r"table {{.Driver}}\t{{.Name}}\t{{.Node}}\t{{.Secondary}}\t{{.State}}";
+const REPLICATED_TABLE_FORMAT: &str =
+    r"table {{.Driver}}\t{{.Name}}\t{{.Node}}\t{{.Secondary}}\t{{.State}}\t{{.Used}}";
 
 #[derive(Debug, Subcommand)]
 pub enum Volume {
@@ -85,6 +87,8 @@ pub enum Volume {
     Promote(replicated::Promote),
     /// Check and repair the file system of a replicated volume. Its containers are killed first.
     Repair(repair::Repair),
+    /// Compare the two copies of a replicated volume while it is in use. Fails if they differ.
+    Verify(verify::Verify),
     /// Restore volumes from a backup. Their pods are stopped once the copy is complete, and start again on it.
     Restore(crate::commands::cluster::backup::volumes::Restore),
     /// Remove volumes and their data. The files of an NFS volume stay on the server.
@@ -179,6 +183,7 @@ fn format_volumes(mut rows: Vec<Value>, format: Option<&str>) -> Result<String, 
     let table_format = if has_replicated { REPLICATED_TABLE_FORMAT } else { DEFAULT_TABLE_FORMAT };
 
     for row in &mut rows {
+        row["Used"] = json!(describe_usage(&row["Status"]));
         if has_replicated {
             for column in ["Secondary", "State"] {
                 row[column] = json!(row["Status"][column].as_str().unwrap_or(""));
@@ -195,6 +200,16 @@ fn format_volumes(mut rows: Vec<Value>, format: Option<&str>) -> Result<String, 
         &rows,
         &[("NAME", "VOLUME NAME")],
     )
+}
+
+/// Empty until the volume has been measured.
+fn describe_usage(status: &Value) -> String {
+    let size = status["UsedBytes"].as_i64().map(api::tables::bytes).unwrap_or_default();
+
+    match status["UsedPercent"].as_u64() {
+        Some(percent) => format!("{size} ({percent}%)"),
+        None => size,
+    }
 }
 
 /// Adds what is being done to a volume to its columns in the default table.
@@ -214,6 +229,8 @@ fn add_notes(row: &mut Value) {
         let has_problems = status["Problems"].as_array().is_some_and(|problems| !problems.is_empty());
         let verb = if has_problems { "cannot grow" } else { "growing" };
         row["State"] = json!(format!("{state} ({verb} to {size})"));
+    } else if let Some(percent) = status["VerifiedPercent"].as_u64() {
+        row["State"] = json!(format!("{state} (verifying, {percent}%)"));
     }
 }
 
@@ -251,6 +268,7 @@ impl Volume {
             Volume::Move(command) => command.run(client).await?,
             Volume::Resize(command) => command.run(client).await?,
             Volume::Repair(command) => command.run(client).await?,
+            Volume::Verify(command) => command.run(client).await?,
             Volume::Promote(command) => command.run(client).await?,
             Volume::Rm { names, force, namespace } => {
                 let mut failures = Vec::new();
@@ -285,6 +303,8 @@ mod tests {
     #[test]
     fn the_table_says_what_is_being_done_to_a_volume() {
         for (status, expected) in [
+            (json!({"State": "Healthy", "VerifiedPercent": 7}), "Healthy (verifying, 7%)"),
+            (json!({"UsedBytes": 5_000_000, "UsedPercent": 40}), "MB (40%)"),
             (json!({"MovingTo": "b", "Phase": "Copying"}), "a (moving to b)"),
             (json!({"MovingTo": "a", "Phase": "Copying"}), "a (being converted or restored)"),
             (json!({"State": "Healthy", "GrowingTo": "2Gi", "Problems": []}), "Healthy (growing to 2Gi)"),
@@ -307,10 +327,10 @@ mod tests {
         let words =
             |rows| format_volumes(rows, None).unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
 
-        assert_eq!(words(vec![local.clone()]), "DRIVER VOLUME NAME NODE local cache a");
+        assert_eq!(words(vec![local.clone()]), "DRIVER VOLUME NAME NODE USED local cache a");
         assert_eq!(
             words(vec![local, replicated]),
-            "DRIVER VOLUME NAME NODE SECONDARY STATE local cache a replicated db a b Healthy"
+            "DRIVER VOLUME NAME NODE SECONDARY STATE USED local cache a replicated db a b Healthy"
         );
     }
 }

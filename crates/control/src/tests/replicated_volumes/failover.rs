@@ -309,3 +309,22 @@ fn stalled_copy_is_replaced_but_the_last_complete_one_is_kept() {
     fixture.advance(1200);
     assert_eq!(request(&fixture, "data"), None);
 }
+
+#[test]
+fn differing_copy_is_replaced_only_after_a_choice() {
+    for (health, target) in [(Health::Healthy, "b"), (Health::Dead, "c")] {
+        let mut fixture = database();
+        let mismatch = |keep| Some(api::replication::Mismatch { differences: Default::default(), keep });
+
+        edit(&mut fixture, "data", |record| record.mismatch = mismatch(None));
+        set_health(&mut fixture, "b", health);
+        fixture.advance(601);
+        assert_eq!(request(&fixture, "data"), None);
+
+        edit(&mut fixture, "data", |record| record.destination = Some("c".into()));
+        assert_last_event(&fixture, "MoveFailed", "its copies differ");
+
+        edit(&mut fixture, "data", |record| record.mismatch = mismatch(Some("a".into())));
+        assert_eq!(request(&fixture, "data"), Some(Request::Replace(target.into())));
+    }
+}

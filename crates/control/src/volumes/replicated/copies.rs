@@ -69,6 +69,9 @@ pub fn plan<'a>(cx: &Context<'a>, group: &mut Group<'a>, step: &mut Step) {
         let record = &group.volumes[index].next;
         if record.lost_since.is_some() || record.stalled_since.is_some() {
             replace_lost(cx, group, index, step);
+        } else if record.is_primary_chosen() {
+            let node = record.secondary.node.clone();
+            request_copy(cx, group, index, &node, step);
         } else {
             join_first_volume(cx, group, index, step);
         }
@@ -122,7 +125,8 @@ fn replace_lost<'a>(cx: &Context<'a>, group: &mut Group<'a>, index: usize, step:
 fn is_given_up(cx: &Context<'_>, record: &Record, is_empty: bool, step: &mut Step) -> bool {
     let node = &record.secondary.node;
     let is_dead = nodes::is_lost(cx.cache, node);
-    if record.secondary.has_deleted_files() || (is_dead && (is_empty || !nodes::is_member(cx, node))) {
+    let is_worthless = record.secondary.has_deleted_files() || record.is_primary_chosen();
+    if is_worthless || (is_dead && (is_empty || !nodes::is_member(cx, node))) {
         return true;
     }
 

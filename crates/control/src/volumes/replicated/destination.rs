@@ -152,6 +152,9 @@ fn create_copies(
         match volume.stored.replica_on(target) {
             Some(replica) if let Some(problem) = &replica.problem => return Err(cannot_hold(problem)),
             Some(_) => {}
+            None if volume.awaits_choice(cx) => {
+                return Err("its copies differ: choose one with 'skein volume verify --keep NODE'".into());
+            }
             None => {
                 copies::check_space(cx, volume, target).map_err(|reason| cannot_hold(&reason))?;
                 absent_volumes.push(index);

@@ -58,6 +58,16 @@ impl<'a> Volume<'a> {
             && primary.state == ReplicaState::InSync
             && primary.problem.is_none()
             && !nodes::is_unreachable(cx.cache, &primary.node)
+            && !self.awaits_choice(cx)
+    }
+
+    /// Whether the secondary differs from the primary and still exists. It may be the intact copy.
+    pub fn awaits_choice(&self, cx: &Context<'_>) -> bool {
+        let secondary = &self.stored.secondary;
+        self.stored.mismatch.is_some()
+            && !self.stored.is_primary_chosen()
+            && !secondary.has_deleted_files()
+            && nodes::is_member(cx, &secondary.node)
     }
 
     /// Records an event on the claim, or on the volume if it has none.

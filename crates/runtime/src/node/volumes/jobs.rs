@@ -234,7 +234,7 @@ impl Job for MeasureUsage {
 }
 
 /// Counts hard-linked files once, skips other file systems, and ignores files that disappear meanwhile.
-pub(super) fn disk_usage(root: &Path) -> DiskUsage {
+pub fn disk_usage(root: &Path) -> DiskUsage {
     let Ok(device) = fs::symlink_metadata(root).map(|root| root.dev()) else { return DiskUsage::default() };
     let mut usage = DiskUsage::default();
     let mut directories = vec![root.to_owned()];

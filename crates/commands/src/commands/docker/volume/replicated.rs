@@ -278,7 +278,7 @@ async fn follow_move(client: &Client, requested: &[ReplicatedVolume]) -> Result<
 fn describe_move(volume: &ReplicatedVolume, node: &str) -> String {
     let step = match volume.status() {
         _ if volume.record.replica_on(node).is_none() => format!("Waiting for a copy on {node}"),
-        Status::Healthy => "Stopping the pods and switching roles".into(),
+        Status::Healthy | Status::Mismatched | Status::Full => "Stopping the pods and switching roles".into(),
         Status::Syncing(percent) => format!("Copying: {percent}%"),
         Status::Degraded => "Waiting until both copies are in sync".into(),
         status => status.to_string(),
@@ -336,7 +336,7 @@ pub async fn wait_until_healthy(client: &Client, node: &str, timeout: Duration) 
 }
 
 fn describe_state(volume: &ReplicatedVolume) -> String {
-    with_problems(format!("{} is {}", volume.title(), volume.status()), &volume.problems())
+    with_problems(format!("{} is {}", volume.title(), volume.status()), &volume.all_problems())
 }
 
 /// The volumes whose primary is on the node.

@@ -129,7 +129,7 @@ async fn find_if_permitted(
 
 fn describe_growth(volume: &ReplicatedVolume) -> String {
     let step = match volume.status() {
-        Status::Healthy => "Growing".into(),
+        Status::Healthy | Status::Mismatched | Status::Full => "Growing".into(),
         Status::Degraded if volume.is_down(&volume.record.secondary.node) => {
             "The volume is 'Degraded', and grows once it is healthy, also if this command is interrupted. To replace the lost copy now, move the volume to a third node with 'skein volume move'".into()
         }

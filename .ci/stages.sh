@@ -89,6 +89,8 @@ stage vm-replicated-kernels 15 package "Replicated volumes: no flush hangs on th
     'for system in minimal minimal-13 minimal-unstable; do make vm-replicated ARGS="flushes --system $system"; done'
 stage vm-replicated-health 15 package "Replicated volumes: damage, lasting faults, sharing and a slow link" \
     'make vm-replicated ARGS="damage lasting shared slow-link --system minimal-13"'
+stage vm-replicated-checks 15 package "Replicated volumes: an upgrade from 0.3.0, verification, full and hanging disks" \
+    'make vm-replicated ARGS="upgrade verify disks --system minimal-13"'
 stage vm-replicated-commands 15 package "Replicated volumes: commands and maintenance" 'make vm-replicated ARGS="commands maintenance"'
 stage vm-replicated-stack 10 package "Replicated volumes: a stack" 'make vm-replicated ARGS="stack --system debian-12"'
 stage vm-replicated-systemd 10 package "Replicated volumes: upgrade and shutdown" 'make vm-replicated ARGS=systemd'

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import commands
+import disks
 import evidence
 import faults
 import flushes
@@ -28,6 +29,8 @@ import sharing
 import speed
 import stack
 import systemd
+import upgrade
+import verification
 from machines import CACHE, CHECKOUT, SERVICE, CheckError, Machines, UnavailableError, until
 from replicas import delete_workloads
 
@@ -37,6 +40,8 @@ SECTIONS = [
     "faults",
     "flushes",
     "damage",
+    "verify",
+    "disks",
     "lasting",
     "shared",
     "slow-link",
@@ -51,15 +56,16 @@ SECTIONS = [
 SYSTEMS = ["minimal", "minimal-13", "minimal-unstable", "debian-12"]
 # It needs other machines, and so runs alone.
 SYSTEMD_SECTION = "systemd"
+# The cluster starts with the previous release for it.
+UPGRADE_SECTION = "upgrade"
 # Set for the process that runs in the testbed's network.
 INSIDE = "SKEIN_REPLICATED_INSIDE"
 DIE_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"]
-INSTALL = "cd /usr/local/bin; cat >skein.new; chmod +x skein.new; mv skein.new skein; sync skein ."
 
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
-    sections_help = f"any of {', '.join(SECTIONS)} (default: all of these), or {SYSTEMD_SECTION} alone"
+    sections_help = f"any of {', '.join(SECTIONS)} (default: all of these), or {SYSTEMD_SECTION} alone; {UPGRADE_SECTION} may come first"
     parser.add_argument("sections", nargs="*", metavar="SECTION", help=sections_help)
     parser.add_argument("--seed", type=int, default=secrets.randbelow(1 << 30), help="repeats the faults, but not their timing")
     parser.add_argument("--faults", type=int, default=50, metavar="COUNT", help="the number of faults (default: 50)")
@@ -76,7 +82,10 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--directory", type=Path, default=CACHE / "replicated", help="for the machines' disks and logs")
     arguments = parser.parse_args()
 
-    for section in arguments.sections:
+    arguments.upgrades = arguments.sections[:1] == [UPGRADE_SECTION]
+    if arguments.upgrades and arguments.reuse:
+        parser.error(f"{UPGRADE_SECTION} needs a new cluster: omit --reuse")
+    for section in arguments.sections[1:] if arguments.upgrades else arguments.sections:
         if section not in SECTIONS and arguments.sections != [SYSTEMD_SECTION]:
             parser.error(f"invalid section '{section}': choose {sections_help}")
     if arguments.faults < 1:
@@ -102,7 +111,7 @@ def reset(machines: Machines) -> None:
     installed = machines.directory / "installed"
     if installed.read_text() != binary_version():
         print(f"installing {SKEIN}")
-        machines.on_all(INSTALL, SKEIN.read_bytes())
+        machines.on_all(upgrade.INSTALL, SKEIN.read_bytes())
         for node in machines.nodes:
             machines.restart_agent(node)
         installed.write_text(binary_version())
@@ -118,6 +127,8 @@ def run_sections(machines: Machines, arguments: argparse.Namespace) -> None:
         "faults": lambda machines: faults.run(machines, arguments.seed, arguments.faults, arguments.kind or list(faults.KINDS)),
         "flushes": flushes.run,
         "damage": health.run_damage,
+        "verify": verification.run,
+        "disks": disks.run,
         "lasting": health.run_lasting,
         "shared": sharing.run_shared,
         "slow-link": sharing.run_slow_link,
@@ -129,6 +140,7 @@ def run_sections(machines: Machines, arguments: argparse.Namespace) -> None:
         "maintenance": maintenance.run,
         "lifecycle": lifecycle.run,
         SYSTEMD_SECTION: systemd.run,
+        UPGRADE_SECTION: lambda machines: upgrade.run(machines, SKEIN),
     }
     if arguments.reuse:
         reset(machines)
@@ -170,17 +182,23 @@ def removed_afterwards(directory: Path) -> Iterator[None]:
 
 def run_outside(arguments: argparse.Namespace) -> int:
     location = ["--directory", str(arguments.directory)]
-    environment = {**os.environ, "SKEIN_BIN": str(SKEIN), "SKEIN_CACHE": str(CACHE), INSIDE: "1"}
+    environment = {**os.environ, "SKEIN_CACHE": str(CACHE), INSIDE: "1"}
 
-    def testbed(command: str, *words: str) -> int:
-        return subprocess.run([*DIE_WITH_PARENT, str(TESTBED), command, *location, *words], env=environment, check=False).returncode
+    def testbed(command: str, *words: str, binary: Path = SKEIN) -> int:
+        argv = [*DIE_WITH_PARENT, str(TESTBED), command, *location, *words]
+        return subprocess.run(argv, env={**environment, "SKEIN_BIN": str(binary)}, check=False).returncode
+
+    first_binary = SKEIN
+    if arguments.upgrades:
+        subprocess.run([CHECKOUT / "scripts/released.sh", upgrade.PREVIOUS_COMMIT], check=True)
+        first_binary = CHECKOUT / ".cache/released" / upgrade.PREVIOUS_COMMIT / "skein"
 
     is_kept = arguments.keep or arguments.reuse
     with contextlib.nullcontext() if is_kept else removed_afterwards(arguments.directory):
         if not arguments.reuse:
             testbed("down")
             system = "debian-12" if SYSTEMD_SECTION in arguments.sections else arguments.system
-            if testbed("up", "--driver", "qemu", "--system", system, "--nodes", "3") != 0:
+            if testbed("up", "--driver", "qemu", "--system", system, "--nodes", "3", binary=first_binary) != 0:
                 return 2
             (arguments.directory / "installed").write_text(binary_version())
 

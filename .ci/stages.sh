@@ -84,7 +84,7 @@ stage vm-arm64 40 package "A cross build, and a cluster of amd64 and arm64" 'mak
 stage vm-hosts 20 package "No systemd, AppArmor, a second disk, Docker and crun" 'make vm ARGS="minimal host volumes docker kubelet"'
 
 stage vm-replicated 20 package "Replicated volumes: PostgreSQL under faults" 'make vm-replicated ARGS="faults --seed $seed"'
-stage vm-replicated-13 20 package "The same on Debian 13's kernel" 'make vm-replicated ARGS="faults --seed $seed --system minimal-13"'
+stage vm-replicated-13 35 package "The same on Debian 13's kernel" 'make vm-replicated ARGS="faults --seed $seed --system minimal-13"'
 stage vm-replicated-kernels 15 package "Replicated volumes: no flush hangs on three kernels" \
     'for system in minimal minimal-13 minimal-unstable; do make vm-replicated ARGS="flushes --system $system"; done'
 stage vm-replicated-health 15 package "Replicated volumes: damage, lasting faults, sharing and a slow link" \

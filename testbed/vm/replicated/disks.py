@@ -40,9 +40,9 @@ def freeze_disk(machines: Machines, writer: Writer) -> None:
 
 
 def run(machines: Machines) -> None:
-    machines.on_all(CREATE_DISK)
+    machines.on_all(f"modprobe loop; {CREATE_DISK}")
     settings = {"provisioner": "skein.dev/replicated", "volumeBindingMode": "WaitForFirstConsumer", "parameters": {"path": DISK}}
-    machines.request("POST", CLASSES, {"metadata": {"name": "disk"}, **settings})
+    machines.request("POST", CLASSES, {"metadata": {"name": "disk"}, "allowVolumeExpansion": True, **settings})
 
     writer = Writer(machines, 0, size_mib=16, storage_class="disk")
     fill_volume(machines, writer)

@@ -18,6 +18,7 @@ def run(machines: Machines, binary: Path) -> None:
     def upgrade(node: str) -> None:
         machines.shell(node, INSTALL, binary.read_bytes())
         machines.restart_agent(node)
+        until(f"the agent of {node}", lambda: machines.shell(node, "skein volume ls"))
         until_healthy(machines, writer.claim)
         writer.check_nothing_lost(node)
 

@@ -1,10 +1,12 @@
+//! Tests the schedule of verifications, their findings, and the choice of a copy.
+
 use api::replication::{NodeState, ReplicaState, Status};
 
 use super::*;
 use crate::replication::changes;
 
 fn day(number: i64) -> Timestamp {
-    Timestamp::from_second(number * 86_400).unwrap()
+    "2030-01-01T00:00:00Z".parse::<Timestamp>().unwrap() + SignedDuration::from_hours(number * 24)
 }
 
 /// A healthy volume whose verification started on this day.

@@ -269,6 +269,7 @@ impl Cluster {
         let mut faults = self.inner.network.describe();
         for (node, host) in self.inner.records.lock().iter().zip(self.inner.testbed.hosts()) {
             faults.extend(node.slow_disk.map(|delay| format!("slow-disk {} {delay}", host.name())));
+            faults.extend(node.slow_cpu.map(|share| format!("slow-cpu {} {share}", host.name())));
             if node.full_disk {
                 faults.push(format!("fill-disk {}", host.name()));
             }

@@ -140,6 +140,16 @@ impl Host {
         cgroups::parent_of(&self.shared.run_id, &self.name)
     }
 
+    /// Limits everything but the containers to a share of one core, until the next boot. `None` ends the limit.
+    pub fn limit_cpu(&self, share: Option<scenario::fault::Percent>) -> Result<(), HostError> {
+        let run_id = &self.shared.run_id;
+        let init_pid = self.init_pid()?;
+        let processes = || cgroups::system_processes(run_id, &self.name, init_pid);
+
+        cgroups::limit_cpu(run_id, &self.name, share, processes)
+            .map_err(|error| self.io_error("limit the CPU time", error))
+    }
+
     pub fn is_up(&self) -> bool {
         self.lock().is_some()
     }

@@ -70,6 +70,9 @@ pub struct ChaosArgs {
     /// fails through only some of the nodes.
     #[arg(long, value_name = "DURATION", value_parser = document::parse_duration)]
     max_total_outage: Option<Duration>,
+    /// Also draw the fault slow-cpu. A seed then gives another plan.
+    #[arg(long)]
+    slow_cpu: bool,
     /// Print the first episodes of the plan, and start no cluster.
     #[arg(long, value_name = "EPISODES")]
     plan: Option<usize>,
@@ -156,7 +159,9 @@ pub fn chaos(args: &ChaosArgs) -> ExitCode {
             "The plan for --seed {seed}. {{0}}, {{1}}, ... are an episode's nodes, and {{rest}} is all but {{0}}."
         ));
 
-        for (number, episode) in (1..=count).zip(plan::Plan::new(seed, scenario.nodes)) {
+        for (number, episode) in
+            (1..=count).zip(plan::Plan::new(seed, scenario.nodes).with_slow_cpu(args.slow_cpu))
+        {
             terminal::print(&format!("{number}. {episode}"));
         }
 
@@ -176,6 +181,7 @@ pub fn chaos(args: &ChaosArgs) -> ExitCode {
         duration: args.minutes,
         budget: Budget { total: args.max_total_outage, longest: args.max_outage },
         sabotage: &args.sabotage,
+        has_slow_cpu: args.slow_cpu,
         skew_ms,
     };
 

@@ -82,6 +82,14 @@ pub enum Fault {
         /// For example 100ms.
         time: Span,
     },
+    /// Limit the CPU time of a node.
+    SlowCpu {
+        #[arg(help = TARGET_HELP)]
+        target: Target,
+        /// Of one core, for example 10%. 0% ends the fault.
+        #[arg(value_parser = parse_cpu_share)]
+        share: Percent,
+    },
     /// Use up the free space of a node's disk, and the reserve of its store.
     FillDisk {
         #[arg(help = TARGET_HELP)]
@@ -95,7 +103,7 @@ pub enum Fault {
         #[arg(allow_hyphen_values = true)]
         offset: Offset,
     },
-    /// End all network, disk and clock faults.
+    /// End all network, disk, CPU and clock faults.
     Heal {
         /// Also start and resume all nodes.
         #[arg(long)]
@@ -204,6 +212,7 @@ impl fmt::Display for Fault {
             }
             Fault::Loss { target, share } => write!(f, "loss {target} {share}"),
             Fault::Delay { target, time } => write!(f, "delay {target} {time}"),
+            Fault::SlowCpu { target, share } => write!(f, "slow-cpu {target} {share}"),
             Fault::SlowDisk { target, time } => write!(f, "slow-disk {target} {time}"),
             Fault::FillDisk { target } => write!(f, "fill-disk {target}"),
             Fault::Clock { target, offset } => write!(f, "clock {target} {offset}"),
@@ -364,6 +373,12 @@ impl fmt::Display for Percent {
     }
 }
 
+/// The kernel's smallest quota is 1% of its period.
+fn parse_cpu_share(text: &str) -> Result<Percent, String> {
+    let share = text.parse().ok().filter(|share: &Percent| share.0 == 0.0 || share.0 >= 1.0);
+    share.ok_or_else(|| "expected a share of one core from 1% to 100%, or 0% to end the fault".to_owned())
+}
+
 /// A delay of up to a minute, in whole milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Span(pub Duration);
@@ -396,7 +411,7 @@ mod tests {
         let lines = "kill leader;start;start host2;reboot random;pause follower;resume;stop-agent host3;\
             partition host1 host2,host3;partition --pair --one-way --port 4789/udp host1 host2;\
             loss host2 0.5%;delay host2 200ms;slow-disk host1 100ms;fill-disk host2;heal --all;add;remove host3;\
-            clock host1 +400d;clock leader -90s;clock host2 -2h;clock host2 1970;clock host2 0s";
+            clock host1 +400d;clock leader -90s;clock host2 -2h;clock host2 1970;clock host2 0s;slow-cpu host1 10%";
         for line in lines.split(';') {
             assert_eq!(line.parse::<Fault>().unwrap().to_string(), line);
         }
@@ -411,6 +426,7 @@ mod tests {
             ("kill leeder", "or leader, follower or random"),
             ("loss host1 30", "such as 30%"),
             ("loss host1 101%", "such as 30%"),
+            ("slow-cpu host1 0.5%", "from 1% to 100%"),
             ("delay host1 200", "such as 200ms"),
             ("clock host1", "<OFFSET>"),
             ("clock host1 90", "such as +400d"),

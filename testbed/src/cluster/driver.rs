@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use scenario::fault::Percent;
 use serde::{Deserialize, Serialize};
 
 use super::error::ClusterError;
@@ -34,6 +35,8 @@ pub trait Driver: Send + Sync {
     fn stop_agent(&self, host: &Host) -> Result<(), ClusterError>;
     /// Zero restores full speed.
     fn slow_disk(&self, host: &Host, delay: Duration) -> Result<(), ClusterError>;
+    /// Limits the node to this share of one core. `None` restores full speed.
+    fn slow_cpu(&self, host: &Host, share: Option<Percent>) -> Result<(), ClusterError>;
     fn run(
         &self,
         host: &Host,

@@ -97,6 +97,7 @@ impl Nodes {
             Fault::StopAgent { target } => (vec![target], &[Running][..]),
             Fault::Pause { target }
             | Fault::SlowDisk { target, .. }
+            | Fault::SlowCpu { target, .. }
             | Fault::FillDisk { target }
             | Fault::Clock { target, .. } => (vec![target], AWAKE_STATES),
             Fault::Loss { target, .. } | Fault::Delay { target, .. } | Fault::Remove { target } => {
@@ -189,7 +190,11 @@ impl Nodes {
             Fault::Delay { time, .. } => self.network.set_delay(host.name(), *time),
             Fault::SlowDisk { time, .. } => {
                 self.with_record(host, |node| node.slow_disk = Some(*time).filter(|time| !time.0.is_zero()));
-                self.apply_disk_faults(host)
+                self.apply_hardware_faults(host)
+            }
+            Fault::SlowCpu { share, .. } => {
+                self.with_record(host, |node| node.slow_cpu = Some(*share).filter(|share| share.0 > 0.0));
+                self.apply_hardware_faults(host)
             }
             Fault::Clock { offset, .. } => self.offset_clock(host, *offset),
             Fault::Start { .. }
@@ -216,7 +221,7 @@ impl Nodes {
         self.network.set_silent(host.name(), false)?;
         self.driver.set_paused(host, false)?;
         self.with_record(host, |node| node.paused = false);
-        self.apply_disk_faults(host)?;
+        self.apply_hardware_faults(host)?;
         self.apply_clock_fault(host)
     }
 
@@ -225,11 +230,12 @@ impl Nodes {
         self.network.heal()?;
         for node in self.records.lock().iter_mut() {
             node.slow_disk = None;
+            node.slow_cpu = None;
             node.full_disk = false;
             node.clock = None;
         }
         for host in self.hosts_in(AWAKE_STATES) {
-            self.apply_disk_faults(host)?;
+            self.apply_hardware_faults(host)?;
             self.apply_clock_fault(host)?;
         }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use scenario::fault::Percent;
 
 use super::driver::{self, Driver};
 use super::error::{ClusterError, file_error};
@@ -104,6 +105,10 @@ impl Driver for Namespaces {
     fn stop_agent(&self, host: &Host) -> Result<(), ClusterError> {
         host.stop_agent(Signal::SIGTERM).or_else(|_| host.stop_agent(Signal::SIGKILL))?;
         Ok(())
+    }
+
+    fn slow_cpu(&self, host: &Host, share: Option<Percent>) -> Result<(), ClusterError> {
+        Ok(host.limit_cpu(share)?)
     }
 
     fn slow_disk(&self, host: &Host, delay: Duration) -> Result<(), ClusterError> {

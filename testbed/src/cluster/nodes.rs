@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use scenario::cluster::{NodeState, NodeStatus};
-use scenario::fault::Span;
+use scenario::fault::{Percent, Span};
 use serde_json::Value;
 
 use super::driver::{Driver, TIMEOUT};
@@ -26,6 +26,7 @@ pub struct Node {
     pub agent_stopped: bool,
     pub removed: bool,
     pub slow_disk: Option<Span>,
+    pub slow_cpu: Option<Percent>,
     pub full_disk: bool,
     /// The file that fills the disk exists. It outlasts `full_disk` if the node was off during `heal`.
     pub has_filler: bool,
@@ -106,7 +107,7 @@ impl Nodes {
         self.driver.power_on(host)?;
         self.network.reapply()?;
         self.apply_clock_fault(host)?;
-        self.apply_disk_faults(host)?;
+        self.apply_hardware_faults(host)?;
 
         if self.with_record(host, |node| node.full_disk) {
             // The power cut freed the space of everything that it lost.
@@ -212,8 +213,9 @@ impl Nodes {
         let mut hosts = self.hosts_in(&[NodeState::Running]);
         let names: Vec<&str> = hosts.iter().map(|host| host.name()).collect();
         hosts.sort_by_cached_key(|host| {
-            let has_local_fault = self
-                .with_record(host, |node| node.full_disk || node.slow_disk.is_some() || node.clock.is_some());
+            let has_local_fault = self.with_record(host, |node| {
+                node.full_disk || node.slow_disk.is_some() || node.slow_cpu.is_some() || node.clock.is_some()
+            });
             (self.network.impairment(host.name(), &names), has_local_fault)
         });
 
@@ -274,9 +276,10 @@ impl Nodes {
         }
     }
 
-    /// Makes an awake node's disk match the recorded faults.
-    pub fn apply_disk_faults(&self, host: &Host) -> Result<(), ClusterError> {
+    /// Makes an awake node's CPU and disk match the recorded faults.
+    pub fn apply_hardware_faults(&self, host: &Host) -> Result<(), ClusterError> {
         let node = self.with_record(host, |node| node.clone());
+        self.driver.slow_cpu(host, node.slow_cpu)?;
         self.driver.slow_disk(host, node.slow_disk.map_or(Duration::ZERO, |delay| delay.0))?;
 
         if node.has_filler && !node.full_disk {

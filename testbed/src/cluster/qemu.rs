@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use parking_lot::Mutex;
+use scenario::fault::Percent;
 use serde_json::json;
 
 use super::driver::{self, Driver, TIMEOUT};
@@ -302,6 +303,14 @@ impl Driver for Qemu {
 
     fn stop_agent(&self, host: &Host) -> Result<(), ClusterError> {
         self.run_ok(host, self.supervisor(host).stop_command(), &[], BOOT_TIMEOUT).map(drop)
+    }
+
+    fn slow_cpu(&self, host: &Host, share: Option<Percent>) -> Result<(), ClusterError> {
+        let pid = self.machines.lock().get(host.name()).map(|machine| machine.qemu.id());
+        let result =
+            crate::cgroups::limit_cpu(self.testbed.run_id(), host.name(), share, || Vec::from_iter(pid));
+
+        result.map_err(io_error("limit a machine's CPU time"))
     }
 
     /// Limits the disk to one write per `delay`. QEMU counts whole operations per second, so a longer delay

@@ -77,6 +77,7 @@ pub struct Plan {
     rng: StdRng,
     nodes: usize,
     has_started: bool,
+    has_slow_cpu: bool,
     themes: Vec<Theme>,
     faults: Vec<String>,
     /// Faults that leave a node alive and connected.
@@ -89,10 +90,15 @@ impl Plan {
             rng: StdRng::seed_from_u64(seed),
             nodes,
             has_started: false,
+            has_slow_cpu: false,
             themes: Vec::new(),
             faults: Vec::new(),
             local_faults: Vec::new(),
         }
+    }
+
+    pub fn with_slow_cpu(self, has_slow_cpu: bool) -> Plan {
+        Plan { has_slow_cpu, ..self }
     }
 
     fn next_theme(&mut self) -> Theme {
@@ -145,15 +151,20 @@ impl Plan {
 
     fn local_faults(&mut self) -> Vec<String> {
         let sign = if self.rng.random() { '+' } else { '-' };
-        vec![
+        let mut faults = vec![
             format!("slow-disk A {}ms", self.rng.random_range(20..=300)),
             "fill-disk A".into(),
             format!("clock A {sign}{}s", self.rng.random_range(2..=MAX_DRIFT_SECONDS)),
             format!("clock A {}", WRONG_DATES[self.rng.random_range(0..WRONG_DATES.len())]),
-        ]
+        ];
+
+        if self.has_slow_cpu {
+            faults.push(format!("slow-cpu A {}%", self.rng.random_range(5..=30)));
+        }
+        faults
     }
 
-    /// A disk or clock fault of the first node.
+    /// A disk, CPU or clock fault of the first node.
     fn next_local_fault(&mut self) -> Step {
         if self.local_faults.is_empty() {
             self.local_faults = self.local_faults();
@@ -313,14 +324,14 @@ mod tests {
     #[test]
     fn disk_and_clock_faults_are_combined_with_power_cuts() {
         let mut pairs = BTreeSet::new();
-        for episode in Plan::new(1, 3).take(500) {
+        for episode in Plan::new(1, 3).with_slow_cpu(true).take(1000) {
             if let [Step::Do(first), _, Step::Do(second), _] = &episode.steps[..] {
                 pairs.insert((first.split(' ').next().unwrap().to_owned(), second.clone()));
                 assert!(!second.starts_with("fill-disk") || first.starts_with("fill-disk"), "{episode}");
             }
         }
 
-        for fault in ["slow-disk", "fill-disk", "clock"] {
+        for fault in ["slow-disk", "slow-cpu", "fill-disk", "clock"] {
             for cut in ["kill {0}", "reboot {0}", "kill {1}"] {
                 assert!(pairs.contains(&(fault.to_owned(), cut.to_owned())), "{fault}, {cut}");
             }

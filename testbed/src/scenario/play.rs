@@ -30,6 +30,7 @@ pub struct Chaos<'a> {
     pub duration: Duration,
     pub budget: Budget,
     pub sabotage: &'a [Sabotage],
+    pub has_slow_cpu: bool,
     /// How far the nodes' clocks may differ.
     pub skew_ms: u64,
 }
@@ -132,7 +133,7 @@ fn play_episodes(nemesis: &mut Nemesis<'_>, nodes: usize, chaos: &Chaos<'_>) -> 
     };
     nemesis.tolerate(sabotage(true))?;
 
-    for (index, episode) in Plan::new(chaos.seed, nodes).enumerate() {
+    for (index, episode) in Plan::new(chaos.seed, nodes).with_slow_cpu(chaos.has_slow_cpu).enumerate() {
         session.note(format!("episode {}", index + 1));
         if !nemesis.play(&episode)? || Duration::from_millis(session.now_ms()) >= chaos.duration {
             break;

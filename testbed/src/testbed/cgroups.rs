@@ -9,6 +9,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use scenario::fault::Percent;
 
 use crate::clock;
 
@@ -92,6 +93,71 @@ pub fn directories_of_run(run_id: &str) -> Vec<PathBuf> {
         .map(|hierarchy| hierarchy.mount.join(PARENT_CGROUP).join(run_id))
         .filter(|p| p.exists())
         .collect()
+}
+
+/// Limits processes to a share of one core, together with their future children. `None` ends the limit.
+///
+/// Their cgroup is beside the host's, because cgroup v1 refuses a pod's quota if its parent's is lower.
+pub fn limit_cpu(
+    run_id: &str,
+    host: &str,
+    share: Option<Percent>,
+    processes: impl Fn() -> Vec<u32>,
+) -> io::Result<()> {
+    let Some(hierarchy) = hierarchies().into_iter().find(has_cpu_controller) else {
+        return share.map_or(Ok(()), |_| Err(io::Error::other("the cgroup controller 'cpu' is not enabled")));
+    };
+
+    let name = format!("{host}-slow-cpu");
+    let directory = hierarchy.mount.join(PARENT_CGROUP).join(run_id).join(&name);
+    let (file, unlimited) = if hierarchy.is_v2 { ("cpu.max", "max") } else { ("cpu.cfs_quota_us", "-1") };
+    let Some(share) = share else {
+        return if directory.exists() { fs::write(directory.join(file), unlimited) } else { Ok(()) };
+    };
+
+    // The default period is 100,000 microseconds.
+    create_in(&hierarchy, run_id, &name)?;
+    fs::write(directory.join(file), format!("{:.0}", share.0 * 1000.0))?;
+
+    // The second pass finds those that were forked during the first.
+    for _ in 0..2 {
+        for pid in processes() {
+            match fs::write(directory.join("cgroup.procs"), pid.to_string()) {
+                Err(error) if error.raw_os_error() != Some(Errno::ESRCH as i32) => return Err(error),
+                _ => {}
+            }
+        }
+    }
+
+    Ok(())
+}
+
+/// The processes in the PID namespace of a host's init, except those whose CPU time its agent controls.
+pub fn system_processes(run_id: &str, host: &str, init_pid: i32) -> Vec<u32> {
+    let Ok(namespace) = fs::read_link(format!("/proc/{init_pid}/ns/pid")) else { return Vec::new() };
+    let is_v2 = hierarchies().into_iter().find(has_cpu_controller).is_some_and(|hierarchy| hierarchy.is_v2);
+    let cpu_controller = if is_v2 { "" } else { "cpu" };
+    let parent = format!("{}/", parent_of(run_id, host));
+
+    // A line is `ID:CONTROLLERS:PATH`.
+    let is_pod_cgroup = |line: &str| {
+        let mut controllers = line.split(':').nth(1).unwrap_or_default().split(',');
+        line.contains(&parent) && controllers.any(|name| name == cpu_controller)
+    };
+    let is_system = |pid: &u32| {
+        fs::read_link(format!("/proc/{pid}/ns/pid")).is_ok_and(|own| own == namespace)
+            && fs::read_to_string(format!("/proc/{pid}/cgroup"))
+                .is_ok_and(|text| !text.lines().any(is_pod_cgroup))
+    };
+
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_system).collect()
+}
+
+fn has_cpu_controller(hierarchy: &Hierarchy) -> bool {
+    let controllers = fs::read_to_string(hierarchy.mount.join("cgroup.controllers")).unwrap_or_default();
+    controllers.split_whitespace().any(|name| name == "cpu")
+        || hierarchy.mount.join("cpu.cfs_quota_us").exists()
 }
 
 fn create_in(hierarchy: &Hierarchy, run_id: &str, host: &str) -> io::Result<()> {

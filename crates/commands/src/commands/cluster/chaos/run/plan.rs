@@ -167,9 +167,11 @@ pub fn change(fault: &Fault, nodes: usize) -> Result<Change, String> {
         Fault::Reboot { .. } | Fault::Pause { .. } | Fault::Resume { .. } => refuse("use 'kill' and 'start'"),
         Fault::Partition { .. } | Fault::Loss { .. } | Fault::Delay { .. } => refuse("use 'isolate TARGET'"),
         Fault::Clock { .. } => refuse("a wrong clock can do lasting damage, so remove the step"),
-        Fault::SlowDisk { .. } | Fault::FillDisk { .. } | Fault::Add | Fault::Remove { .. } => {
-            refuse("remove the step")
-        }
+        Fault::SlowDisk { .. }
+        | Fault::SlowCpu { .. }
+        | Fault::FillDisk { .. }
+        | Fault::Add
+        | Fault::Remove { .. } => refuse("remove the step"),
     }
 }
 

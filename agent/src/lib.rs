@@ -7,6 +7,7 @@ pub mod start;
 
 use std::pin::Pin;
 
+pub use agent_cluster::client_runtime;
 pub use agent_cluster::config::{self, Config};
 pub use agent_cluster::mesh::stand_in;
 pub use agent_cores::timing;

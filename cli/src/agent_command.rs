@@ -14,9 +14,6 @@ use nix::unistd::{Gid, Group};
 
 use crate::logging;
 
-/// Writes pass through one thread, so further workers would only add memory.
-const MAX_WORKERS: usize = 16;
-
 #[derive(Debug, Args)]
 pub struct Agent {
     /// Data directory; must be on a persistent file system.
@@ -192,13 +189,14 @@ impl Agent {
                 .and_then(|seconds| jiff::Timestamp::from_second(seconds.parse().ok()?).ok()),
         };
 
-        let workers = std::thread::available_parallelism().map_or(0, usize::from).clamp(2, MAX_WORKERS);
+        let workers = agent::client_runtime::worker_count();
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build()?;
         if self.stand_in {
             let result = runtime.block_on(agent::stand_in::run(&config.data));
             result.map_err(|error| CommandError::Failed(error.to_string()))?;
         } else {
+            let _client_runtime = agent::client_runtime::start(&runtime)?;
             runtime.block_on(agent::run(config)).map_err(|error| CommandError::Failed(error.to_string()))?;
         }
 

@@ -1,5 +1,6 @@
 //! What every part of the agent needs: flags, the node's identity, the mesh, the store and the keyring.
 
+pub mod client_runtime;
 pub mod clock;
 pub mod cluster;
 pub mod config;
@@ -12,6 +13,7 @@ pub mod keyring;
 pub mod mesh;
 pub mod metrics;
 pub mod restart;
+pub mod slots;
 pub mod store;
 #[doc(hidden)]
 pub mod testing;

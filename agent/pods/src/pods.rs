@@ -25,6 +25,7 @@ mod shared;
 mod sizes;
 pub mod spec;
 mod start_check;
+mod start_queue;
 pub mod status;
 mod tokens;
 mod volumes;

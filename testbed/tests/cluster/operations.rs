@@ -10,6 +10,7 @@ pub mod kubelet;
 pub mod members;
 pub mod monitoring;
 pub mod notifications;
+mod overload;
 pub mod real_machines;
 pub mod released;
 mod retention;

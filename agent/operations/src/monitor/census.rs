@@ -22,8 +22,8 @@ pub(super) fn add(page: &mut Page, view: &View) {
     }
     page.gauge("skein_census_heap_bytes", "Allocated memory that is not yet freed", heap_bytes as f64);
 
-    let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
-    page.gauge("skein_census_tasks", "Tasks of the agent's main runtime", tasks as f64);
+    let tasks = agent_cluster::client_runtime::task_count();
+    page.gauge("skein_census_tasks", "Tasks of the agent's main and client runtimes", tasks as f64);
 
     let mut counts = BTreeMap::<String, f64>::new();
     for entry in view.prefix(b"", None) {

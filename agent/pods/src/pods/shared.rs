@@ -1,5 +1,5 @@
 //! State shared by the worker and its pod tasks: a way to wake each task, the resources that the pods hold, the
-//! pods that were replaced, and the results of their starts.
+//! pods that were replaced, and the queue and the results of their starts.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use super::allocations::{Allocations, Amounts, Shortage};
 use super::replaced::Replaced;
 use super::sizes::Record;
 use super::start_check::StartResults;
+use super::start_queue::StartQueue;
 
 #[derive(Default)]
 pub struct Shared {
@@ -24,6 +25,7 @@ pub struct Shared {
     allocations: Mutex<Allocations>,
     pub replaced: Replaced,
     pub starts: StartResults,
+    pub start_queue: StartQueue,
     is_confirmed: AtomicBool,
 }
 

@@ -126,7 +126,7 @@ pub fn plain(code: u16, text: &str) -> HttpResponse {
 /// The `Status` document of an error.
 pub fn status(error: &ApiError) -> HttpResponse {
     let mut response = json(error.code_and_reason().0, &error.to_status());
-    if let ApiError::Unavailable(_) | ApiError::Starting = error {
+    if let ApiError::Unavailable(_) | ApiError::Starting | ApiError::TooManyLists = error {
         response.headers_mut().insert("retry-after", HeaderValue::from_static("1"));
     }
     if let Some(reason) = error.reason() {

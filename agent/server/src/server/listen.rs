@@ -223,6 +223,9 @@ pub fn serve_https(
 
     let slots = Arc::new(Semaphore::new(options.max_unauthenticated));
     let clients = Clients::default();
+
+    let runtime = agent_cluster::client_runtime::handle();
+    let _on_client_runtime = runtime.enter();
     spawn(async move {
         loop {
             let Ok((stream, peer)) = listener.accept().await else {

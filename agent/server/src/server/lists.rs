@@ -2,9 +2,12 @@
 //!
 //! A stalled client is disconnected, because the listed state stays in memory until it is sent.
 
+mod queue;
+
 use std::time::Duration;
 
 use agent_cluster::clock::spawn;
+use agent_objects::objects::Objects;
 use agent_objects::objects::list::{self, PageReader};
 use agent_objects::objects::model::Model;
 use api::errors::ApiError;
@@ -15,6 +18,7 @@ use serde_json::{Value, json};
 use tracing::debug;
 
 use super::http::{self, Reply};
+use queue::Turns;
 
 /// Chunks queued for a slow client, and the timeout for sending one.
 const QUEUED_CHUNKS: usize = 2;
@@ -36,11 +40,12 @@ struct ListWriter {
 }
 
 /// Responds with a list: at once if it is short, and in chunks otherwise.
-pub async fn respond(form: Form, reader: PageReader) -> Reply {
+pub async fn respond(objects: &Objects, form: Form, reader: PageReader) -> Reply {
     let prefix = form.head(reader.model());
     let mut writer = ListWriter { form, reader, prefix };
 
-    let (mut next_chunk, mut has_more) = writer.next_chunk().await?;
+    let mut turns = Turns::admit(objects).await?;
+    let (mut next_chunk, mut has_more) = turns.run(writer.next_chunk()).await?;
     if !has_more {
         return Ok(http::text(200, "application/json", next_chunk));
     }
@@ -53,7 +58,7 @@ pub async fn respond(form: Form, reader: PageReader) -> Reply {
                 return;
             }
 
-            (next_chunk, has_more) = match writer.next_chunk().await {
+            (next_chunk, has_more) = match turns.run(writer.next_chunk()).await {
                 Ok(next) => next,
                 Err(error) => return debug!(%error, "a list response was interrupted"),
             };

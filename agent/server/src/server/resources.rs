@@ -164,7 +164,7 @@ async fn list_collection(objects: &Objects, resource: &Resource, accept: Accept,
         Form::Whole
     };
 
-    lists::respond(form, reader).await
+    lists::respond(objects, form, reader).await
 }
 
 async fn get(objects: &Objects, resource: &Resource, name: &str, accept: Accept, query: &Query) -> Reply {

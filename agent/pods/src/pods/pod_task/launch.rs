@@ -56,7 +56,8 @@ pub(super) struct Launch {
 }
 
 impl Launch {
-    /// A cancellation interrupts only the hook. Work on volumes and in the runtime must end before the pod is removed.
+    /// A cancellation interrupts only the wait for a slot, and the hook. Work on volumes and in the runtime must end
+    /// before the pod is removed.
     pub(super) async fn start(&mut self, attempt: u32, mut cancelled: watch::Receiver<bool>) -> Outcome {
         let spec_result = self.container_spec(attempt).await;
         if *cancelled.borrow() {
@@ -67,9 +68,15 @@ impl Launch {
             Err(error) => return Outcome::NotPrepared(error),
         };
 
+        let slot = tokio::select! {
+            biased;
+            _ = cancelled.wait_for(|cancelled| *cancelled) => return Outcome::Skipped,
+            slot = self.shared.start_queue.for_container(&self.pod) => slot,
+        };
         if let Err(error) = self.start_process(spec).await {
             return self.outcome_of_error(error);
         }
+        drop(slot);
 
         let Some(hook) = &self.post_start else { return Outcome::Started };
         tokio::select! {

@@ -17,6 +17,7 @@ use api::typed::{ContainerPort, DnsPolicy, Pod, Protocol};
 use api::{Object, containers};
 use control::features;
 use runtime::spec::PodSpec;
+use tokio::sync::watch;
 use tracing::debug;
 
 use super::{ActionError, PodTask, failed};
@@ -34,6 +35,13 @@ impl PodTask {
         self.attached = false;
         rejection::check(pod).map_err(ActionError::Rejected)?;
         let runtime_handler = self.runtime_handler(pod).await?;
+
+        let shared = self.shared.clone();
+        let slot = tokio::select! {
+            slot = shared.start_queue.for_sandbox(pod) => slot,
+            // The next plan removes the pod.
+            () = until_deleted(self.pod.clone()) => return Ok(()),
+        };
 
         let sandbox = Sandbox::of(pod).map_err(ActionError::Sandbox)?;
         let previous_leases = self.host.addresses.leases(pod.uid());
@@ -61,6 +69,8 @@ impl PodTask {
 
         let had_sandbox = self.host.runtime.pod(&self.uid).await.is_some_and(|state| state.sandboxed);
         let created_pod = self.host.runtime.create_pod(spec.clone()).await.map_err(sandbox_error)?;
+        // The network attaches many pods in one batch.
+        drop(slot);
 
         let leases = self.host.addresses.leases(pod.uid());
         if had_sandbox && (leases != previous_leases || pod.annotation_is_true(containers::CONTAINER)) {
@@ -163,6 +173,17 @@ impl PodTask {
             message: error.to_string(),
         })
     }
+}
+
+/// Returns only for a change that the task has not seen yet.
+async fn until_deleted(mut pod: watch::Receiver<Option<Object>>) {
+    while pod.changed().await.is_ok() {
+        if pod.borrow().as_ref().is_none_or(Object::is_deleting) {
+            return;
+        }
+    }
+
+    std::future::pending().await
 }
 
 fn sandbox_error(error: runtime::SandboxError) -> ActionError {

@@ -35,6 +35,7 @@ const TRANSFER_DELAY: Duration = Duration::from_secs(5);
 pub async fn run(cluster: Arc<Cluster>) {
     let mut next_round_ms = 0;
     let mut last_verdict = Verdict::Undecided;
+    let mut membership = cluster.store.subscribe().membership();
 
     loop {
         update_voters(&cluster);
@@ -48,7 +49,11 @@ pub async fn run(cluster: Arc<Cluster>) {
             last_verdict = clock::verdict();
         }
 
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        // Until it has read the clocks of new voters, this node cannot notice a jump of its own.
+        tokio::select! {
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
+            Ok(()) = membership.changed() => {}
+        }
     }
 }
 

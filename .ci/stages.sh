@@ -62,6 +62,8 @@ test_stage waits 10 "" "All other slow tests, such as key rotation under faults 
 
 stage chaos 6 package "The store's consistency under faults" 'make chaos-store PROFILE=dist SECONDS=300'
 stage chaos-cluster 22 package "Workloads, images, fencing and networks under faults" 'make chaos PROFILE=dist MINUTES=20 SEED=$seed'
+stage chaos-overload 25 package "The same with slow CPUs, beside a client that floods the API" \
+    'make chaos PROFILE=dist MINUTES=20 SEED=$seed ARGS="--slow-cpu --greedy-client"'
 stage soak 17 package "No resource without a retention period grows under steady churn" 'make soak PROFILE=dist HOURS=0.25'
 stage seeds 10 "" "New seeds of the Raft simulator" 'make sim SEEDS=1500 FROM=$seed'
 stage seeds-replicated 10 "" "More seeds of the simulation of replicated volumes" \

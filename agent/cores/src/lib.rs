@@ -3,6 +3,7 @@
 //! Everything here is synchronous and gets the time as an argument, so a simulator can run it. The crate must not
 //! depend on tokio.
 
+pub mod budget;
 pub mod fair_queue;
 pub mod fitness;
 #[doc(hidden)]

@@ -10,6 +10,7 @@ pub const LAYERS: &[(&str, &[&str])] = &[
         &[
             "timing",
             "fair_queue",
+            "budget",
             "testing",
             "membership",
             "upgrading",
@@ -29,6 +30,7 @@ pub const LAYERS: &[(&str, &[&str])] = &[
             "hardware",
             "config",
             "metrics",
+            "client_limits",
             "restart",
             "testing",
             "identity",

@@ -14,11 +14,10 @@
 //! - A suspect node stays a voter and keeps its pods: Raft uses no wall time, and setting the clock may need
 //!   a DNS pod. It fails `/readyz`, because its TLS clients and containers see the wrong time.
 
-pub mod comparison;
-
 use std::pin::Pin;
 use std::sync::LazyLock;
 
+pub use agent_cores::clock_comparison as comparison;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 pub use portable::clock::{blocking, fill_random, millis, monotonic, random_u64, secure_random, wall};

@@ -16,12 +16,10 @@ mod prefix_changes;
 pub mod protocol;
 mod read_batches;
 mod replica_thread;
-mod retry;
 mod serving;
 mod session_pool;
 pub mod sessions;
 pub mod subscriptions;
-mod ticks;
 mod update;
 
 use std::collections::BTreeSet;
@@ -29,6 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use agent_cores::retry::{Attempt, Retry};
 use agent_cores::timing;
 use raft_store::{
     Command, Compare, Entry, Epoch, Expect, FileDisk, FinishedJob, Input, Key, MemberChange, NodeId, Op,
@@ -49,7 +48,6 @@ use full_disks::FullDisks;
 pub use prefix_changes::PrefixChanges;
 use read_batches::ReadBatches;
 pub use replica_thread::{Leadership, OpenMode, Outgoing, Running, StoreError, start};
-use retry::{Attempt, Retry};
 use serving::Serving;
 use session_pool::SessionPool;
 pub use subscriptions::Subscription;

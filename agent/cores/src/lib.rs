@@ -4,6 +4,7 @@
 //! depend on tokio.
 
 pub mod budget;
+pub mod clock_comparison;
 pub mod fair_queue;
 pub mod fitness;
 #[doc(hidden)]
@@ -11,8 +12,10 @@ pub mod fuzzing;
 pub mod liveness;
 pub mod membership;
 pub mod pods;
+pub mod retry;
 #[cfg(test)]
 mod testing;
+pub mod ticks;
 pub mod timing;
 pub mod upgrading;
 pub mod voters;

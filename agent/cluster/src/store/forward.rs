@@ -5,13 +5,13 @@
 
 use std::collections::HashMap;
 
+use agent_cores::retry::Attempt;
 use parking_lot::Mutex;
 use quinn::{RecvStream, SendStream};
 use raft_store::{Command, NodeId, Outcome};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
-use super::retry::Attempt;
 use crate::clock::spawn;
 use crate::mesh::wire::{self, ForwardOutcome, Forwarded, Request};
 use crate::mesh::{Class, Mesh};

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
+use agent_cores::ticks::Ticks;
 use raft_store::{
     Config, DiskJob, Effect, Epoch, Fatal, FileDisk, Input, Millis, NodeId, OpenError, Outcome, ProposalId,
     ReadId, Replica, Revision, Role, View,
@@ -22,7 +23,6 @@ use super::driver_backlog::DriverBacklog;
 use super::own_disk::{JobTimer, OwnDiskFault};
 use super::serving::{self, History, Progress, Serving};
 use super::subscriptions::{Dispatcher, Subscriptions};
-use super::ticks::Ticks;
 use super::{DurableMarker, OnUntrusted, RaftSender, ReadSource, ReplicaRequest, STREAM_KEYS, disk_thread};
 use crate::clock;
 use crate::mesh::{Mesh, Timers};

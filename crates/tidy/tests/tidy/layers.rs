@@ -9,6 +9,9 @@ pub const LAYERS: &[(&str, &[&str])] = &[
         "agent/cores",
         &[
             "timing",
+            "ticks",
+            "retry",
+            "clock_comparison",
             "fair_queue",
             "budget",
             "testing",

@@ -13,7 +13,7 @@ const MAX_TICKS: u64 = BATCH_TICKS + 1;
 /// After this many milliseconds without a message, ticks are delivered one by one, because an election is near.
 const QUIET_MS: u64 = 300;
 
-/// Times are milliseconds of [`crate::clock::millis`].
+/// Times are milliseconds of the driver's monotonic clock.
 pub struct Ticks {
     last_tick: u64,
     last_message: u64,

@@ -30,6 +30,8 @@ use child::OwnedChild;
 use supervisor::Supervisor;
 
 const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
+/// A minimal machine reaches sshd in about ten seconds.
+const MINIMAL_BOOT_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub struct Qemu {
     testbed: Arc<Testbed>,
@@ -148,8 +150,29 @@ impl Qemu {
         OwnedChild::spawn(qemu).map_err(io_error("start QEMU"))
     }
 
+    /// An emulated machine sometimes hangs before sshd starts, so a minimal one gets a second attempt.
+    fn boot(&self, host: &Host, payload: Option<&Path>) -> Result<(), ClusterError> {
+        let attempt = |timeout| {
+            let machine = Machine { qemu: self.launch(host, payload)?, ssh: None };
+            self.machines.lock().insert(host.name().to_owned(), machine);
+            self.connect(host, timeout)
+        };
+
+        if self.system(host).is_minimal() {
+            let result = attempt(MINIMAL_BOOT_TIMEOUT);
+            if result.is_ok() || !self.is_on(host) {
+                return result;
+            }
+
+            self.report(host, "sshd has not started: booting again (see console.log)");
+            self.power_off(host)?;
+        }
+
+        attempt(BOOT_TIMEOUT)
+    }
+
     /// Waits for sshd and opens the shared connection.
-    fn connect(&self, host: &Host) -> Result<(), ClusterError> {
+    fn connect(&self, host: &Host, timeout: Duration) -> Result<(), ClusterError> {
         for socket in ["ssh.sock", "agent.sock"] {
             let _ = fs::remove_file(host.directory().join(socket));
         }
@@ -158,7 +181,7 @@ impl Qemu {
         // ssh creates the forwarded socket once it has logged in.
         let forwarded_socket = host.directory().join("agent.sock");
         let mut ssh = self.start_ssh(host)?;
-        let outcome = clock::poll(BOOT_TIMEOUT, Duration::from_millis(100), || {
+        let outcome = clock::poll(timeout, Duration::from_millis(100), || {
             if !self.is_on(host) {
                 return Some(Err(self.boot_failure(host)));
             }
@@ -256,9 +279,7 @@ impl Driver for Qemu {
             if needs_skein { Some(self.testbed.skein().ok_or(ClusterError::NoSkein)?) } else { None };
 
         self.report(host, &format!("booting {}", self.system(host).name()));
-        let machine = Machine { qemu: self.launch(host, binary)?, ssh: None };
-        self.machines.lock().insert(host.name().to_owned(), machine);
-        self.connect(host)?;
+        self.boot(host, binary)?;
         self.report(host, "booted");
 
         if let Some(binary) = binary {

@@ -221,7 +221,7 @@ def play(name: str, current: Round) -> Volume:
     return volume
 
 
-def run(machines: Machines, seed: int, count: int, kinds: list[str]) -> None:
+def run(machines: Machines, seed: int, count: int, kinds: list[str], first: int) -> None:
     claim = database.deploy(machines)
     failover_times = []
 
@@ -229,7 +229,7 @@ def run(machines: Machines, seed: int, count: int, kinds: list[str]) -> None:
         volume = until_healthy(machines, claim)
         check_writes_are_durable(machines, volume)
 
-        for number, name in enumerate(plan(seed, count, kinds), start=1):
+        for number, name in enumerate(plan(seed, count, kinds)[first - 1 :], start=first):
             current = Round(machines, client, claim, volume, random.Random(f"{seed}/{number}"))
             # The comparison flushed both copies. The fault must find writes that came after it.
             for _ in range(5):

@@ -69,6 +69,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("sections", nargs="*", metavar="SECTION", help=sections_help)
     parser.add_argument("--seed", type=int, default=secrets.randbelow(1 << 30), help="repeats the faults, but not their timing")
     parser.add_argument("--faults", type=int, default=50, metavar="COUNT", help="the number of faults (default: 50)")
+    parser.add_argument("--first-fault", type=int, default=1, metavar="NUMBER", help="skips the seed's earlier faults (default: 1)")
     parser.add_argument(
         "--kind", action="append", choices=faults.KINDS, metavar="KIND", help=f"only these faults: {', '.join(faults.KINDS)}"
     )
@@ -90,6 +91,8 @@ def parse_arguments() -> argparse.Namespace:
             parser.error(f"invalid section '{section}': choose {sections_help}")
     if arguments.faults < 1:
         parser.error("--faults must be at least 1")
+    if not 1 <= arguments.first_fault <= arguments.faults:
+        parser.error(f"--first-fault must be between 1 and {arguments.faults}")
     for binary in SKEIN, TESTBED:
         if not binary.is_file():
             parser.error(f"{binary} does not exist: run 'make vm-replicated', or set SKEIN_BIN and TESTBED_BIN")
@@ -123,8 +126,9 @@ def reset(machines: Machines) -> None:
 
 
 def run_sections(machines: Machines, arguments: argparse.Namespace) -> None:
+    kinds = arguments.kind or list(faults.KINDS)
     sections: dict[str, Callable[[Machines], None]] = {
-        "faults": lambda machines: faults.run(machines, arguments.seed, arguments.faults, arguments.kind or list(faults.KINDS)),
+        "faults": lambda machines: faults.run(machines, arguments.seed, arguments.faults, kinds, arguments.first_fault),
         "flushes": flushes.run,
         "damage": health.run_damage,
         "verify": verification.run,

@@ -72,6 +72,8 @@ struct Problems {
 
 /// Keeps this node's Node object up to date until the process ends.
 pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<String>>) {
+    sources.paths.set_fabric(&sources.fabric);
+
     let cluster = &sources.cluster;
     let mut conditions = sources.fabric.conditions.clone();
     let mut rules_failure = rule_failures::watch(cluster.clone(), conditions.clone());

@@ -10,6 +10,7 @@ pub mod fabric;
 pub mod gateway;
 pub mod ingress;
 pub mod ipv6;
+pub mod joins;
 pub mod k3s;
 pub mod networks;
 pub mod policies;

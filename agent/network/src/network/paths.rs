@@ -4,11 +4,12 @@
 //! probes are answered by the peer's kernel, whatever the version or state of its agent.
 
 pub mod echo;
+mod setup;
 pub mod tracker;
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use agent_cluster::clock::spawn;
 use agent_cluster::cluster::Cluster;
@@ -18,14 +19,17 @@ use agent_cores::timing;
 use agent_members::members::probe::{Pings, kernel_responds};
 use api::network::node_address;
 use api::typed::Node;
-use control::health::Health;
+use api::{Object, keys};
+use control::health::{self, Health};
 use futures_util::future::join_all;
 use raft_store::NodeId;
 use tokio::sync::watch;
 use tracing::warn;
 
+use super::FabricHandle;
 use echo::Echo;
-use tracker::{BrokenPaths, Cause, Probe, Tracker};
+use setup::Confirmations;
+use tracker::{BrokenPaths, Cause, PeerState, Probe, Tracker};
 
 /// What this node knows about its paths to the others.
 #[derive(Clone)]
@@ -34,11 +38,21 @@ pub struct Paths {
     pub avoided_nodes: watch::Receiver<BTreeSet<NodeId>>,
     /// The healthy nodes to which the path has been broken for a while.
     pub broken_paths: watch::Receiver<BrokenPaths>,
+    fabric: Arc<OnceLock<FabricHandle>>,
+}
+
+impl Paths {
+    /// Supplies the network driver, which starts later because it needs `avoided_nodes`. Without it, a path that has
+    /// never worked is not reported as blocked.
+    pub fn set_fabric(&self, fabric: &FabricHandle) {
+        self.fabric.get_or_init(|| fabric.clone());
+    }
 }
 
 struct Prober {
     cluster: Arc<Cluster>,
     pings: Arc<Pings>,
+    fabric: Arc<OnceLock<FabricHandle>>,
 }
 
 /// Starts probing, for as long as the process runs.
@@ -46,9 +60,15 @@ pub fn start(cluster: &Arc<Cluster>, pings: &Arc<Pings>) -> Paths {
     let unreachable = watch::Sender::default();
     let avoided = watch::Sender::default();
     let broken = watch::Sender::default();
-    let paths = Paths { avoided_nodes: avoided.subscribe(), broken_paths: broken.subscribe() };
+    let prober = Prober { cluster: cluster.clone(), pings: pings.clone(), fabric: Arc::default() };
+    let paths = Paths {
+        avoided_nodes: avoided.subscribe(),
+        broken_paths: broken.subscribe(),
+        fabric: prober.fabric.clone(),
+    };
+
     spawn(publish_union([cluster.suspects.clone(), unreachable.subscribe()], avoided));
-    spawn(Prober { cluster: cluster.clone(), pings: pings.clone() }.run(unreachable, broken));
+    spawn(prober.run(unreachable, broken));
 
     paths
 }
@@ -79,9 +99,8 @@ impl Prober {
         super::encryption::wait_for_routes(cluster).await;
 
         let mut tracker = Tracker::default();
-        let mut unhealthy_nodes = ObjectCache::of(Node::KIND, |node| {
-            (Health::of(node) != Health::Healthy).then(|| node.name().to_owned())
-        });
+        let mut confirmations = Confirmations::default();
+        let mut states = ObjectCache::of(Node::KIND, |node| Some(peer_state(node)));
         loop {
             let peers = cluster.roster.all().into_iter().filter(|member| member.node_id() != cluster.me());
             let with_overlay_address =
@@ -92,6 +111,8 @@ impl Prober {
             let echo = Echo::send(peers.iter().map(|(with_overlay_address, _)| *with_overlay_address));
             tokio::time::sleep(round_duration).await;
 
+            // A confirmation counts only for probes that are sent after it.
+            let confirmed_peers = confirmations.completed();
             let responders = echo.map(Echo::responders).unwrap_or_default();
             // A firewall may drop ICMP and nothing else, so silence is confirmed with TCP.
             let faults = join_all(peers.iter().map(async |(with_overlay_address, member)| {
@@ -102,12 +123,14 @@ impl Prober {
                 }
             }))
             .await;
-            unhealthy_nodes.advance_to(&cluster.store.view(), |_, _, _| {});
+            states.advance_to(&cluster.store.view(), |_, _, _| {});
 
             let suspects = cluster.suspects();
+            let state_of = |name: &str| states.get(&keys::object(Node::KIND, "", name).into_bytes()).copied();
             let probes = peers.into_iter().zip(faults).map(|((_, member), fault)| Probe {
                 node: member.node_id(),
-                is_healthy: unhealthy_nodes.values().all(|name| *name != member.name),
+                state: state_of(&member.name).unwrap_or(PeerState::OutOfService),
+                has_confirmed_setup: confirmed_peers.contains(&member.node_id()),
                 is_suspected: suspects.contains(&member.node_id()),
                 name: member.name,
                 fault,
@@ -116,6 +139,9 @@ impl Prober {
             tracker.record_round(probes);
             publish(&unreachable, tracker.unreachable());
             self.pings.set_lost_overlays(tracker.lost());
+            if let Some(fabric) = self.fabric.get() {
+                confirmations.request(cluster, fabric, &tracker.unconfirmed());
+            }
 
             let broken_now = tracker.broken();
             if !broken_now.is_empty() && broken_now != *broken.borrow() {
@@ -128,6 +154,14 @@ impl Prober {
 
             publish(&broken, broken_now);
         }
+    }
+}
+
+fn peer_state(node: &Object) -> PeerState {
+    match Health::of(node) {
+        Health::Healthy if health::is_in_service(node) => PeerState::InService,
+        Health::Healthy => PeerState::OutOfService,
+        Health::Stale | Health::AgentDown | Health::Dead => PeerState::Unhealthy,
     }
 }
 

@@ -1,7 +1,8 @@
 //! Decides from rounds of probes which paths are avoided, and which are reported in the Node.
 //!
 //! Avoiding is local and cheap, so it starts early and ends with the first answer. A report is a write to the
-//! store, so it starts and ends later.
+//! store, so it starts and ends later. It also waits until the path is set up: otherwise, every node would report each
+//! one that is slow to start.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,27 +24,104 @@ pub enum Cause {
 /// By node name.
 pub type BrokenPaths = BTreeMap<String, Cause>;
 
+/// What a peer's Node says about it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PeerState {
+    InService,
+    /// It is joining or shutting down, or has no Node.
+    OutOfService,
+    /// It is unreachable or stale, which already explains a fault.
+    Unhealthy,
+}
+
 /// The result of one round for one node.
 pub struct Probe {
     pub node: NodeId,
     pub name: String,
     pub fault: Option<Cause>,
-    /// Whether its Node is ready. Otherwise that already explains the fault.
-    pub is_healthy: bool,
+    pub state: PeerState,
     pub is_suspected: bool,
+    /// For a node of [`Tracker::unconfirmed`]: both ends had set up the path before this probe.
+    pub has_confirmed_setup: bool,
+}
+
+/// Whether both ends of a path have configured it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Setup {
+    #[default]
+    Unknown,
+    /// The overlay is silent, and only a confirmation can tell a firewall from a node that is still starting.
+    Unconfirmed,
+    Complete,
 }
 
 #[derive(Default)]
 struct Path {
     name: String,
+    setup: Setup,
     has_worked: bool,
     /// Whether the overlay has dropped probes while the node was healthy.
     was_blocked: bool,
     failures: u32,
     /// The failures during which the node looked healthy.
     unexplained_failures: u32,
+    /// Those of them that count towards a report.
+    reportable_failures: u32,
     successes: u32,
     reported_cause: Option<Cause>,
+}
+
+impl Path {
+    fn record(&mut self, probe: &Probe) {
+        self.setup = self.setup_after(probe);
+        self.count(probe);
+
+        if probe.state != PeerState::InService || self.successes >= REPORT_AFTER_ROUNDS {
+            self.reported_cause = None;
+        } else if self.reportable_failures >= REPORT_AFTER_ROUNDS {
+            self.reported_cause = probe.fault;
+        }
+
+        self.was_blocked |=
+            self.unexplained_failures >= REPORT_AFTER_ROUNDS && probe.fault == Some(Cause::Overlay);
+    }
+
+    fn setup_after(&self, probe: &Probe) -> Setup {
+        match probe.fault {
+            None => Setup::Complete,
+            // In these two cases, the node may be rebooting.
+            Some(_) if probe.state != PeerState::InService => Setup::Unknown,
+            Some(Cause::Network) if probe.is_suspected => Setup::Unknown,
+            Some(_) if self.setup == Setup::Complete || probe.has_confirmed_setup => Setup::Complete,
+            Some(Cause::Overlay) => Setup::Unconfirmed,
+            Some(Cause::Network) => Setup::Unknown,
+        }
+    }
+
+    fn count(&mut self, probe: &Probe) {
+        if probe.fault.is_none() {
+            self.failures = 0;
+            self.unexplained_failures = 0;
+            self.reportable_failures = 0;
+            self.has_worked = true;
+            self.successes = self.successes.saturating_add(1);
+            return;
+        }
+
+        self.failures = self.failures.saturating_add(1);
+        self.successes = 0;
+
+        if !probe.is_suspected {
+            self.unexplained_failures = self.unexplained_failures.saturating_add(1);
+            self.reportable_failures = self.reportable_failures.saturating_add(1);
+        }
+        if probe.state == PeerState::Unhealthy {
+            self.unexplained_failures = 0;
+        }
+        if probe.state != PeerState::InService || self.setup == Setup::Unconfirmed {
+            self.reportable_failures = 0;
+        }
+    }
 }
 
 #[derive(Default)]
@@ -55,28 +133,15 @@ impl Tracker {
         let mut previous_paths = std::mem::take(&mut self.0);
         for probe in probes {
             let mut path = previous_paths.remove(&probe.node).unwrap_or_default();
-            if probe.fault.is_some() {
-                path.failures = path.failures.saturating_add(1);
-                path.successes = 0;
-                path.unexplained_failures =
-                    path.unexplained_failures.saturating_add((!probe.is_suspected).into());
-            } else {
-                path.failures = 0;
-                path.unexplained_failures = 0;
-                path.has_worked = true;
-                path.successes = path.successes.saturating_add(1);
-            }
-
-            if !probe.is_healthy || path.successes >= REPORT_AFTER_ROUNDS {
-                path.reported_cause = None;
-                path.unexplained_failures = 0;
-            } else if path.unexplained_failures >= REPORT_AFTER_ROUNDS {
-                path.reported_cause = probe.fault;
-                path.was_blocked |= probe.fault == Some(Cause::Overlay);
-            }
+            path.record(&probe);
 
             self.0.insert(probe.node, Path { name: probe.name, ..path });
         }
+    }
+
+    /// The nodes that must confirm their setup before their paths can be reported.
+    pub fn unconfirmed(&self) -> BTreeSet<NodeId> {
+        self.0.iter().filter(|(_, path)| path.setup == Setup::Unconfirmed).map(|(node, _)| *node).collect()
     }
 
     pub fn unreachable(&self) -> BTreeSet<NodeId> {
@@ -127,17 +192,36 @@ pub fn describe(broken: &BrokenPaths, vxlan_port: u16) -> (&'static str, String)
 mod tests {
     use super::*;
 
+    /// `.` is an answer, and all other rounds are faults of the overlay: `x` of a node that has confirmed its setup, `?` of
+    /// one that has not, `s` of a suspected one, `d` of a dead one, and `j` of one that is joining. In `n` the node does not
+    /// answer at all, and in `N` it is suspected too.
+    fn probe(node: u64, round: char) -> Probe {
+        let fault = match round {
+            '.' => None,
+            'n' | 'N' => Some(Cause::Network),
+            _ => Some(Cause::Overlay),
+        };
+        let state = match round {
+            'd' => PeerState::Unhealthy,
+            'j' => PeerState::OutOfService,
+            _ => PeerState::InService,
+        };
+
+        Probe {
+            node: NodeId(node),
+            name: node.to_string(),
+            fault,
+            state,
+            is_suspected: matches!(round, 's' | 'N'),
+            has_confirmed_setup: round == 'x',
+        }
+    }
+
     /// Plays rounds for one node, and returns for each: `a` if it is avoided, `R` if also reported, `r` if only reported.
-    /// In `rounds`, `.` is an answer, `x` a fault, `s` a fault of a suspected node, and `d` one of a dead node.
     fn play(rounds: &str) -> String {
         let mut tracker = Tracker::default();
         let round = |round| {
-            let fault = (round != '.').then_some(Cause::Overlay);
-            let is_healthy = round != 'd';
-            let is_suspected = round == 's';
-            tracker.record_round(
-                [Probe { node: NodeId(2), name: "b".into(), fault, is_healthy, is_suspected }].into_iter(),
-            );
+            tracker.record_round([probe(2, round)].into_iter());
 
             match (tracker.unreachable().is_empty(), tracker.broken().is_empty()) {
                 (true, true) => '.',
@@ -163,34 +247,72 @@ mod tests {
 
     #[test]
     fn silent_node_is_lost_unless_probes_are_filtered() {
-        let is_lost = |rounds: &str, other_fault: Option<Cause>| {
+        let is_lost = |rounds: &str, other_node: char| {
             let mut tracker = Tracker::default();
-            let probe = |node, fault, is_healthy| Probe {
-                node: NodeId(node),
-                name: node.to_string(),
-                fault,
-                is_healthy,
-                is_suspected: false,
-            };
-
             for round in rounds.chars() {
-                let fault = (round != '.').then_some(Cause::Overlay);
-                tracker
-                    .record_round([probe(2, fault, round != 'd'), probe(3, other_fault, true)].into_iter());
+                tracker.record_round([probe(2, round), probe(3, other_node)].into_iter());
             }
 
             tracker.lost().contains(&NodeId(2))
         };
 
-        assert!(is_lost(".dd", Some(Cause::Overlay)), "it answered earlier");
-        assert!(is_lost("dd", None), "it was down from the start, and another node answers");
-        assert!(!is_lost("dd", Some(Cause::Overlay)), "no node answers");
-        assert!(!is_lost("xxxdd", None), "it did not answer while it was healthy either");
+        assert!(is_lost(".dd", 'x'), "it answered earlier");
+        assert!(is_lost("dd", '.'), "it was down from the start, and another node answers");
+        assert!(!is_lost("dd", 'x'), "no node answers");
+        assert!(!is_lost("xxxdd", '.'), "it did not answer while it was healthy either");
+        assert!(!is_lost("j??dd", '.'), "that needs no confirmation");
     }
 
     #[test]
     fn suspected_or_dead_node_is_not_reported() {
         assert_eq!(play("xsssddd."), ".aaaaaa.");
         assert_eq!(play("xxxd"), ".aRa");
+    }
+
+    #[test]
+    fn starting_node_is_avoided_but_not_reported() {
+        assert_eq!(play("jjjj????xx."), ".aaaaaaaaa.");
+    }
+
+    #[test]
+    fn path_that_is_blocked_from_the_start_is_reported_once_it_is_set_up() {
+        assert_eq!(play("jj??x???"), ".aaaaaRR");
+    }
+
+    #[test]
+    fn path_that_has_worked_needs_no_confirmation() {
+        assert_eq!(play(".???"), "..aR");
+        assert_eq!(play(".?s??"), "..aaR");
+    }
+
+    #[test]
+    fn node_that_does_not_answer_at_all_needs_no_confirmation() {
+        assert_eq!(play("nnn"), ".aR");
+        assert_eq!(play(".nNnNn"), "..aaaR");
+    }
+
+    #[test]
+    fn rebooted_node_must_confirm_again() {
+        assert_eq!(play(".d????xxx"), "..aaaaaaR");
+        assert_eq!(play(".nnN???xxx"), "..aaaaaaaR", "without a quorum, it was never declared dead");
+    }
+
+    #[test]
+    fn only_a_ready_node_with_a_silent_overlay_is_asked() {
+        let is_asked = |rounds: &str| {
+            let mut tracker = Tracker::default();
+            for round in rounds.chars() {
+                tracker.record_round([probe(2, round)].into_iter());
+            }
+
+            tracker.unconfirmed().contains(&NodeId(2))
+        };
+
+        for rounds in ["?", "j?", "?s", ".d?"] {
+            assert!(is_asked(rounds), "{rounds}");
+        }
+        for rounds in [".", "j", "d", "n", ".?", "?.", "?x?"] {
+            assert!(!is_asked(rounds), "{rounds}");
+        }
     }
 }

@@ -13,6 +13,9 @@ use crate::net::{Ipv4Net, LinkName, Mac};
 use crate::observed::Frontend;
 pub use services::{PrivatePorts, Services, StableAddresses};
 
+/// The number of other nodes' DNS servers that act as fallbacks for this node's.
+const DNS_FALLBACKS: usize = 2;
+
 /// The number of a network, used in the names of its device and chains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NetworkId(pub u32);
@@ -310,6 +313,28 @@ pub struct Balancer {
 }
 
 impl Desired {
+    /// Clears [`Peer::serves_dns`] where it has no effect. The state then stays equal, and needs no pass, when a peer
+    /// that is not a fallback is suspected.
+    pub fn retain_dns_fallbacks(&mut self) {
+        let fallbacks: BTreeSet<Ipv4Addr> =
+            self.networks.iter().flat_map(|network| self.dns_fallbacks(network.id)).collect();
+
+        for peer in &mut self.peers {
+            peer.serves_dns &= peer.networks.iter().any(|network| fallbacks.contains(&network.overlay));
+        }
+    }
+
+    /// The other nodes' DNS servers that stand in for this node's in a network: the next in a ring ordered by name.
+    /// That spreads the load of a restart, and a peer's failure concerns only the nodes just before it.
+    pub(crate) fn dns_fallbacks(&self, id: NetworkId) -> Vec<Ipv4Addr> {
+        let mut ring: Vec<&Peer> = self.peers.iter().filter(|peer| peer.serves_dns).collect();
+        // The nodes after this one come first.
+        ring.sort_by_key(|&peer| (peer.name < self.node.name, &peer.name));
+
+        let parts = ring.into_iter().filter_map(|peer| peer.networks.iter().find(|network| network.id == id));
+        parts.map(|network| network.overlay).take(DNS_FALLBACKS).collect()
+    }
+
     /// Whether the Service's network exists on this node.
     pub(crate) fn serves(&self, service: &Service) -> bool {
         service.traffic.network.is_none_or(|id| self.networks.iter().any(|network| network.id == id))

@@ -582,7 +582,7 @@ impl NetworkState {
         let (node_port_addresses, node_port_ranges) = published(publish_addresses, *local_address);
         let [local_dns, fallback_dns] = network.dns_addresses();
 
-        Desired {
+        let mut desired = Desired {
             node: LocalNode { name: me.name.as_str().into(), underlay: *local_address },
             networks: local_networks.collect(),
             peers: members.iter().filter(|member| member.id != me.id).map(peer).collect(),
@@ -600,7 +600,10 @@ impl NetworkState {
                 .collect(),
             dns: Some(DnsAddresses { local: local_dns, fallback: fallback_dns }),
             services,
-        }
+        };
+
+        desired.retain_dns_fallbacks();
+        desired
     }
 }
 

@@ -285,6 +285,27 @@ fn fallback_dns_uses_the_next_nodes_that_serve_dns() {
 }
 
 #[test]
+fn fallback_dns_needs_no_map() {
+    let chain = crate::table::layout::services::dns_fallback_chain(&desired());
+    assert_eq!(chain.rules, ["numgen random mod 2 == 0 dnat ip to 10.42.2.0", "dnat ip to 10.42.3.0"]);
+}
+
+#[test]
+fn dropping_unused_dns_fallbacks_changes_no_rule() {
+    let mut state = desired();
+    state.peers.extend([peer("d", 4), peer("e", 5)]);
+    state.peers[0].serves_dns = false;
+    let mut observed = empty_host();
+    plan_and_apply(&state, &mut observed);
+
+    state.retain_dns_fallbacks();
+
+    let serves_dns: Vec<bool> = state.peers.iter().map(|peer| peer.serves_dns).collect();
+    assert_eq!(serves_dns, [false, true, true, false]);
+    assert_settled(&state, &observed);
+}
+
+#[test]
 fn network_overlapping_a_host_subnet_is_skipped() {
     let mut state = desired();
     let mut observed = empty_host();

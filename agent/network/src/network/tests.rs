@@ -94,6 +94,23 @@ fn endpoints_are_excluded_only_while_their_node_is_suspected() {
 }
 
 #[test]
+fn suspicion_of_a_node_without_endpoints_concerns_only_the_two_before_it() {
+    let cluster = Cluster::new();
+    cluster.roster.replace((1..=9).map(member).collect());
+
+    let is_affected = |number: &u8| {
+        let mut state = rebuilt_state(&cluster.bed.view());
+        let me = member(*number);
+        let before = state.desired(&me, &cluster.roster, &BTreeSet::new(), Vec::new());
+
+        before != state.desired(&me, &cluster.roster, &[NodeId(9)].into(), Vec::new())
+    };
+
+    let affected_nodes: Vec<u8> = (1..=8).filter(is_affected).collect();
+    assert_eq!(affected_nodes, [7, 8]);
+}
+
+#[test]
 fn suspected_endpoints_are_a_last_resort() {
     let mut cluster = Cluster::new();
     cluster.bed.change("EndpointSlice", "web", |slice| {

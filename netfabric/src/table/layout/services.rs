@@ -10,41 +10,33 @@ use crate::net::fnv64;
 use crate::observed::Frontend;
 use crate::table::{Chain, sticky_chain_name};
 
-/// The number of other nodes' DNS servers that act as fallbacks for this node's.
-const FALLBACK_SERVERS: usize = 2;
-
-/// A network's DNS servers while this node's agent is down: the next nodes in a ring ordered by name, which
-/// spreads the load of a restart. Without any, the node itself.
+/// A network's DNS servers while this node's agent is down. Without a fallback, the node itself.
 pub fn fallback_servers(desired: &Desired, network: &Network) -> Vec<Ipv4Addr> {
-    let dns_peers = desired.peers.iter().filter(|peer| peer.serves_dns);
-    let mut ring: Vec<_> = dns_peers
-        .filter_map(|peer| {
-            Some((
-                &peer.name,
-                peer.networks.iter().find(|peer_network| peer_network.id == network.id)?.overlay,
-            ))
-        })
-        .collect();
-
-    // The nodes after this one come first.
-    ring.sort_by_key(|(name, _)| (**name < desired.node.name, *name));
-    let servers: Vec<_> = ring.into_iter().map(|(_, overlay)| overlay).take(FALLBACK_SERVERS).collect();
+    let servers = desired.dns_fallbacks(network.id);
     if servers.is_empty() { vec![network.overlay] } else { servers }
 }
 
 /// A query stays in its pod's network, because the server selects the records by its source.
+///
+/// The rules use no map. A packet that is traversing the table while they are replaced keeps the old rules, but would
+/// find their map empty.
 pub fn dns_fallback_chain(desired: &Desired) -> Chain {
-    // The default network's rule matches every source, so it comes last.
-    let rules = desired.networks.iter().enumerate().rev().map(|(index, network)| {
-        let servers = fallback_servers(desired, network);
-        let arms = set_literal(
-            servers.iter().enumerate().map(|(position, server)| format!("{position} : {server}")),
-        );
-        let source_match = if index == 0 { String::new() } else { format!("ip saddr {} ", network.cidr) };
-        format!("{source_match}dnat ip to numgen random mod {} map {arms}", servers.len())
-    });
+    let mut rules = Vec::new();
 
-    regular_chain("stand_in", rules.collect())
+    // The default network's rules match every source, so they come last.
+    for (index, network) in desired.networks.iter().enumerate().rev() {
+        let source_match = if index == 0 { String::new() } else { format!("ip saddr {} ", network.cidr) };
+        let servers = fallback_servers(desired, network);
+
+        for (position, server) in servers.iter().enumerate() {
+            rules.push(match servers.len() - position {
+                1 => format!("{source_match}dnat ip to {server}"),
+                remaining => format!("{source_match}numgen random mod {remaining} == 0 dnat ip to {server}"),
+            });
+        }
+    }
+
+    regular_chain("stand_in", rules)
 }
 
 /// Drops the clients that a load balancer's source ranges exclude. At a shared address, they apply only to the

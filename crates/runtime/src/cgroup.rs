@@ -85,6 +85,13 @@ impl Hierarchy {
     fn has_controller(&self, name: &str) -> bool {
         self.controllers.iter().any(|controller| controller == name)
     }
+
+    fn add_process(&self, cgroup: &str, pid: Pid) -> Result<(), CgroupError> {
+        let path = directory_in(&self.mount, cgroup);
+        fs::create_dir_all(&path).map_err(|source| CgroupError::Io { path: path.clone(), source })?;
+
+        write_control_file(&path.join("cgroup.procs"), &pid.to_string())
+    }
 }
 
 impl Cgroups {
@@ -239,7 +246,13 @@ impl Cgroups {
 
     /// Moves a pod's shim out of the agent's cgroup, so that stopping the agent's unit does not reach it. Blocks.
     pub fn move_shim(&self, uid: &PodUid, pid: Pid) -> Result<(), CgroupError> {
-        self.move_process(&self.shim_path(uid), pid)
+        let cgroup = self.shim_path(uid);
+        self.move_process(&cgroup, pid)?;
+
+        // On v1, it would still share the agent's CPU time. In the root cgroup, its session would even weigh as much
+        // as the whole agent (sched(7), "The autogroup feature").
+        let cpu = self.hierarchy("cpu").filter(|hierarchy| !hierarchy.tracks_processes);
+        cpu.map_or(Ok(()), |hierarchy| hierarchy.add_process(&cgroup, pid))
     }
 
     /// Moves the guard out of the agent's cgroup, like `move_shim`.
@@ -249,9 +262,7 @@ impl Cgroups {
 
     fn move_process(&self, cgroup: &str, pid: Pid) -> Result<(), CgroupError> {
         for hierarchy in self.hierarchies.iter().filter(|hierarchy| hierarchy.tracks_processes) {
-            let path = directory_in(&hierarchy.mount, cgroup);
-            fs::create_dir_all(&path).map_err(|source| CgroupError::Io { path: path.clone(), source })?;
-            write_control_file(&path.join("cgroup.procs"), &pid.to_string())?;
+            hierarchy.add_process(cgroup, pid)?;
         }
         Ok(())
     }

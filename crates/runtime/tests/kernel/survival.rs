@@ -85,6 +85,16 @@ fn shims_have_cgroups_of_their_own_needs_cgroup_v2() {
 }
 
 #[test]
+fn shims_share_the_cpu_time_of_the_pods_needs_cgroup_v1() {
+    on_host(async |host| {
+        host.create_pod("p1").await;
+
+        let procs = format!("/sys/fs/cgroup/cpu{}/shimp1/cgroup.procs", host.config.cgroup_parent);
+        assert_eq!(std::fs::read_to_string(procs).unwrap(), format!("{}\n", shim_pids(&host.dir)[0]));
+    });
+}
+
+#[test]
 fn lost_shim_kills_its_pod_and_is_reported() {
     on_host(async |host| {
         for agent_lives in [true, false] {

@@ -140,7 +140,7 @@ impl Host {
         cgroups::parent_of(&self.shared.run_id, &self.name)
     }
 
-    /// Limits everything but the containers to a share of one core, until the next boot. `None` ends the limit.
+    /// Limits the agent to a share of one core, and its pods to another, until the next boot. `None` ends the limit.
     pub fn limit_cpu(&self, share: Option<scenario::fault::Percent>) -> Result<(), HostError> {
         let run_id = &self.shared.run_id;
         let init_pid = self.init_pid()?;

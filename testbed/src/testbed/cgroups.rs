@@ -95,9 +95,10 @@ pub fn directories_of_run(run_id: &str) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Limits processes to a share of one core, together with their future children. `None` ends the limit.
+/// Limits processes to a share of one core, together with their future children. The host's pods and shims get the
+/// same share, all together. `None` ends both limits.
 ///
-/// Their cgroup is beside the host's, because cgroup v1 refuses a pod's quota if its parent's is lower.
+/// Under one quota, a busy agent would leave nothing to pods without a CPU request, which have the lowest weight.
 pub fn limit_cpu(
     run_id: &str,
     host: &str,
@@ -108,17 +109,40 @@ pub fn limit_cpu(
         return share.map_or(Ok(()), |_| Err(io::Error::other("the cgroup controller 'cpu' is not enabled")));
     };
 
+    let run_directory = hierarchy.mount.join(PARENT_CGROUP).join(run_id);
     let name = format!("{host}-slow-cpu");
-    let directory = hierarchy.mount.join(PARENT_CGROUP).join(run_id).join(&name);
-    let (file, unlimited) = if hierarchy.is_v2 { ("cpu.max", "max") } else { ("cpu.cfs_quota_us", "-1") };
-    let Some(share) = share else {
-        return if directory.exists() { fs::write(directory.join(file), unlimited) } else { Ok(()) };
-    };
+    let directory = run_directory.join(&name);
+    if share.is_none() && !directory.exists() {
+        return Ok(());
+    }
 
-    // The default period is 100,000 microseconds.
     create_in(&hierarchy, run_id, &name)?;
-    fs::write(directory.join(file), format!("{:.0}", share.0 * 1000.0))?;
+    set_cpu_quota(&hierarchy, &directory, share)?;
 
+    // A node that was reset has removed its cgroup.
+    create_in(&hierarchy, run_id, host)?;
+    match set_cpu_quota(&hierarchy, &run_directory.join(host), share) {
+        // Cgroup v1 refuses a quota below that of a descendant.
+        Err(error) if error.raw_os_error() == Some(Errno::EINVAL as i32) && !hierarchy.is_v2 => {
+            eprintln!(
+                "warning: the pods of {host} are not slowed down, because a container has a higher CPU limit"
+            );
+        }
+        result => result?,
+    }
+
+    if share.is_some() { move_processes(&directory, processes) } else { Ok(()) }
+}
+
+fn set_cpu_quota(hierarchy: &Hierarchy, directory: &Path, share: Option<Percent>) -> io::Result<()> {
+    let (file, unlimited) = if hierarchy.is_v2 { ("cpu.max", "max") } else { ("cpu.cfs_quota_us", "-1") };
+    // The default period is 100,000 microseconds.
+    let quota = share.map_or(unlimited.to_owned(), |share| format!("{:.0}", share.0 * 1000.0));
+
+    fs::write(directory.join(file), quota)
+}
+
+fn move_processes(directory: &Path, processes: impl Fn() -> Vec<u32>) -> io::Result<()> {
     // The second pass finds those that were forked during the first.
     for _ in 0..2 {
         for pid in processes() {

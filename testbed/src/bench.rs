@@ -1,7 +1,7 @@
 //! The benchmarks in docs/reference/benchmarks.md, such as startup time, failover time and idle overhead. They print
 //! results and enforce no thresholds.
 
-mod api;
+pub(crate) mod api;
 mod builds;
 mod changes;
 mod compose;

@@ -4,6 +4,7 @@
 mod checks;
 mod deploy;
 mod freshness;
+mod greedy;
 mod nemesis;
 mod plan;
 mod play;
@@ -92,6 +93,9 @@ struct CommonArgs {
     /// Let the nodes pull images through a proxy on this machine.
     #[arg(long)]
     allow_pulls: bool,
+    /// Meanwhile, flood every node's API with lists and unread watches, as a user who may only read.
+    #[arg(long)]
+    greedy_client: bool,
     /// Directory for the report, the evidence of a failure and the nodes' data [default: `run` or `chaos-run` in
     /// the testbed's cache].
     #[arg(long)]
@@ -124,7 +128,7 @@ pub fn run(args: &RunArgs) -> ExitCode {
 
     let seed = args.seed.unwrap_or_else(|| u64::from(std::process::id()));
     run_on_new_cluster(&args.common, "run", &scenario, seed, |session| {
-        play::scenario(session, &scenario, seed)
+        play::scenario(session, &scenario, seed, args.common.greedy_client)
     })
 }
 
@@ -182,6 +186,7 @@ pub fn chaos(args: &ChaosArgs) -> ExitCode {
         budget: Budget { total: args.max_total_outage, longest: args.max_outage },
         sabotage: &args.sabotage,
         has_slow_cpu: args.slow_cpu,
+        has_greedy_client: args.common.greedy_client,
         skew_ms,
     };
 

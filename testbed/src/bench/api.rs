@@ -2,7 +2,7 @@
 //! same requests from the same client, and any wrong response ends the benchmark with an error.
 
 mod access;
-mod client;
+pub(crate) mod client;
 mod definitions;
 mod peer;
 mod workload;

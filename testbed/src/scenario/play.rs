@@ -16,6 +16,7 @@ use serde_json::json;
 use super::checks::{self, Histories};
 use super::deploy;
 use super::freshness::Freshness;
+use super::greedy::GreedyClient;
 use super::nemesis::Nemesis;
 use super::plan::Plan;
 use super::sabotage::Sabotage;
@@ -31,31 +32,49 @@ pub struct Chaos<'a> {
     pub budget: Budget,
     pub sabotage: &'a [Sabotage],
     pub has_slow_cpu: bool,
+    pub has_greedy_client: bool,
     /// How far the nodes' clocks may differ.
     pub skew_ms: u64,
 }
 
-pub fn scenario(session: &mut Session, scenario: &Scenario, seed: u64) -> Result<Outcome, RunError> {
+pub fn scenario(
+    session: &mut Session,
+    scenario: &Scenario,
+    seed: u64,
+    has_greedy_client: bool,
+) -> Result<Outcome, RunError> {
     let mut rng = StdRng::seed_from_u64(seed);
     let probers = probers(scenario);
     let needs_prober_pod = probers.iter().any(|prober| prober.probe.from == Origin::Cluster);
     deploy::install(session, scenario, needs_prober_pod, &mut rng)?;
     let checks_freshness = scenario.timeline.iter().any(|step| matches!(step.action, Action::CheckFreshness));
     let freshness = checks_freshness.then(|| Freshness::install(session)).transpose()?;
+    let greedy_client = has_greedy_client.then(|| GreedyClient::install(session)).transpose()?;
     deploy::wait_until_ready(session, &probers)?;
     session.begin();
 
     let session = &*session;
     let mut changes = Vec::new();
-    let mut outcome =
-        timeline(session, scenario, &probers, OnFailure::Continue, |action| match (action, &freshness) {
-            (Action::CheckFreshness, Some(freshness)) => {
-                changes.push(freshness.make_change(session)?);
-                Ok(())
-            }
-            _ => action.execute(session, &mut rng).map(drop),
-        });
+    let execute = |action: &Action| match (action, &freshness) {
+        (Action::CheckFreshness, Some(freshness)) => {
+            changes.push(freshness.make_change(session)?);
+            Ok(())
+        }
+        _ => action.execute(session, &mut rng).map(drop),
+    };
 
+    let stop = AtomicBool::new(false);
+    let mut outcome = clock::threads(|scope| {
+        let _stop = StopOnDrop(&stop);
+        if let Some(client) = &greedy_client {
+            scope.spawn(|| client.run(session, scenario.duration, &stop));
+        }
+        timeline(session, scenario, &probers, OnFailure::Continue, execute)
+    });
+
+    if let Some(client) = &greedy_client {
+        client.add_results(&mut outcome);
+    }
     if checks_freshness {
         outcome.checks.push(checks::freshness(&changes));
         outcome.histories["changes"] = json!(changes);
@@ -74,6 +93,7 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
 
     deploy::install(session, scenario, true, &mut rng)?;
     let workloads = Workloads::install(session, histories)?;
+    let greedy_client = chaos.has_greedy_client.then(|| GreedyClient::install(session)).transpose()?;
     deploy::wait_until_ready(session, &probers)?;
     session.begin();
 
@@ -90,6 +110,9 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
         let _stop = StopOnDrop(&stop);
         scope.spawn(|| observer.run(session, probers, &stop));
         scope.spawn(|| workloads.run(session, observer, &stop));
+        if let Some(client) = &greedy_client {
+            scope.spawn(|| client.run(session, chaos.duration, &stop));
+        }
         (play_episodes(&mut nemesis, scenario.nodes, chaos), session.now_ms())
     });
 
@@ -120,7 +143,12 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
     checks.push(steps(nemesis.executed_steps, nemesis.failures, final_result.is_err()));
 
     let histories = json!({"probes": samples(probers), "workloads": &*workloads.histories.lock()});
-    Ok(Outcome { duration_ms, probes, checks, histories })
+    let mut outcome = Outcome { duration_ms, probes, checks, histories };
+    if let Some(client) = &greedy_client {
+        client.add_results(&mut outcome);
+    }
+
+    Ok(outcome)
 }
 
 fn play_episodes(nemesis: &mut Nemesis<'_>, nodes: usize, chaos: &Chaos<'_>) -> Result<(), RunError> {

@@ -1,4 +1,5 @@
-//! The API benchmark's client: JSON over HTTP/2 with a client certificate or a token. It never retries a request.
+//! The client of the API benchmark and of chaos runs: JSON over HTTP/2 with a client certificate or a token.
+//! It never retries a request.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -88,6 +89,21 @@ impl Client {
         object: Option<String>,
         expected_status: StatusCode,
     ) -> Result<Body, RequestError> {
+        let (status, body) = self.start(path, object).await?;
+        if status == expected_status {
+            return Ok(body);
+        }
+
+        let body = String::from_utf8_lossy(&body.collect().await?).into_owned();
+        Err(RequestError::Status { path: path.to_owned(), status, body })
+    }
+
+    /// A GET, or a POST of `object`, of whose response only the head is read.
+    pub async fn start(
+        &self,
+        path: &str,
+        object: Option<String>,
+    ) -> Result<(StatusCode, Body), RequestError> {
         let mut request = Request::builder().uri(format!("https://{}{path}", self.endpoint.address));
         if let Some(authorization) = &self.endpoint.authorization {
             request = request.header("authorization", authorization);
@@ -106,14 +122,7 @@ impl Client {
         }
 
         let response = response.await?;
-        let status = response.status();
-        let body = Body(response.into_body());
-        if status == expected_status {
-            return Ok(body);
-        }
-
-        let body = String::from_utf8_lossy(&body.collect().await?).into_owned();
-        Err(RequestError::Status { path: path.to_owned(), status, body })
+        Ok((response.status(), Body(response.into_body())))
     }
 }
 
@@ -129,7 +138,7 @@ impl Body {
         Ok(true)
     }
 
-    async fn collect(mut self) -> Result<Vec<u8>, RequestError> {
+    pub async fn collect(mut self) -> Result<Vec<u8>, RequestError> {
         let mut buffer = Vec::new();
         while self.read(&mut buffer).await? {}
         Ok(buffer)

@@ -21,7 +21,7 @@ use agent_cluster::keyring::seal::SealKey;
 use agent_cluster::mesh::wire::{JoinRequest, JoinResponse};
 use agent_cluster::mesh::{check_port, join};
 use agent_cluster::store::{self, OpenMode};
-use agent_cluster::{clock, keyring, restart};
+use agent_cluster::{client_limits, client_runtime, clock, keyring, restart};
 use agent_disks::images::copies::report::ImageHealth;
 use agent_disks::volumes;
 use agent_members::members::{address, advertised, duplicate_members, timeout_factor};
@@ -178,7 +178,9 @@ pub async fn run(config: Config) -> Result<(), RunError> {
 
     check_ipv6(&config)?;
 
-    if !config.limits_clients {
+    if config.limits_clients {
+        client_limits::enable(config.user_limits);
+    } else {
         ingress::clients::disable_limits();
     }
 
@@ -199,7 +201,7 @@ pub async fn run(config: Config) -> Result<(), RunError> {
     let (requests, mut setup_requests) = mpsc::channel::<SetupRequest>(1);
     listen::serve_unix(&config.socket(), None, socket_handler(config.clone(), state.clone(), requests))?;
     docker_api::socket::update_directory(&config)?;
-    listen::serve_unix(&config.docker_socket(), config.docker_socket_group, docker_handler(state.clone()))?;
+    serve_docker(&config, state.clone())?;
 
     if let Err(error) = docker_api::socket::update_link(&config, config.links_docker_socket) {
         warn!(%error, "cannot change /var/run/docker.sock");
@@ -299,6 +301,12 @@ fn socket_handler(config: Config, state: SharedPhase, requests: mpsc::Sender<Set
             }
         })
     })
+}
+
+fn serve_docker(config: &Config, state: SharedPhase) -> Result<(), listen::ListenError> {
+    let runtime = client_runtime::handle();
+    let _on_client_runtime = runtime.enter();
+    listen::serve_unix(&config.docker_socket(), config.docker_socket_group, docker_handler(state))
 }
 
 fn docker_handler(state: SharedPhase) -> Handler {

@@ -6,13 +6,17 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use agent::config::{ChecksumOffload, Ipv6Addresses, PublishAddresses};
+use agent::config::{ChecksumOffload, Ipv6Addresses, PublishAddresses, UserLimits};
+use api::quantity::Quantity;
 use clap::{Args, ValueEnum};
 use commands::CommandError;
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Gid, Group};
 
 use crate::logging;
+
+/// The largest request, a registry manifest, must fit.
+const MIN_USER_MEMORY_BYTES: u64 = 4 << 20;
 
 #[derive(Debug, Args)]
 pub struct Agent {
@@ -92,7 +96,25 @@ pub struct Agent {
     /// How long the logs of deleted pods stay readable, such as 30m or 7d; 0 erases them with the pod.
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = commands::parse_lifetime)]
     keep_deleted_logs: u64,
-    /// Do not limit connections and uploads per client, or close idle and stalled connections (see docs/reference/limits.md).
+    /// Maximum sandboxes and containers that are created at once; 0 for no limit [default: two per core, at least 4].
+    #[arg(long, value_name = "NUMBER")]
+    max_pod_starts: Option<u32>,
+    /// Maximum reads of one user in flight on this node, and as many writes; 0 for no limit and no queues.
+    #[arg(long, value_name = "NUMBER", default_value_t = UserLimits::default().requests)]
+    max_user_requests: u64,
+    /// Maximum watches of one user on this node; 0 for no limit.
+    #[arg(long, value_name = "NUMBER", default_value_t = UserLimits::default().watches)]
+    max_user_watches: u64,
+    /// Maximum logs, sessions, proxied requests and registry downloads of one user on this node; 0 for no limit.
+    #[arg(long, value_name = "NUMBER", default_value_t = UserLimits::default().streams)]
+    max_user_streams: u64,
+    /// Maximum connections of one user to this node; 0 for no limit.
+    #[arg(long, value_name = "NUMBER", default_value_t = UserLimits::default().connections)]
+    max_user_connections: u64,
+    /// Memory for one user's unsent responses on this node, and as much for request bodies; 0 for no limit.
+    #[arg(long, value_name = "SIZE", default_value = "16Mi", value_parser = user_memory)]
+    max_user_memory: u64,
+    /// Turn off all limits per user and per address, and do not close idle and stalled connections (see docs/reference/limits.md).
     #[arg(long)]
     no_client_limits: bool,
     /// Keep running pods and serving clients after this node has been removed from the cluster.
@@ -179,6 +201,14 @@ impl Agent {
             evicts_for_storage: !self.no_storage_eviction,
             keep_deleted_logs: Duration::from_secs(self.keep_deleted_logs),
             limits_clients: !self.no_client_limits,
+            user_limits: UserLimits {
+                requests: self.max_user_requests,
+                watches: self.max_user_watches,
+                streams: self.max_user_streams,
+                connections: self.max_user_connections,
+                memory_bytes: self.max_user_memory,
+            },
+            max_pod_starts: self.max_pod_starts,
             serves_after_removal: self.serve_after_removal,
             name: self.name,
             upstream_dns: self.upstream_dns,
@@ -204,6 +234,14 @@ impl Agent {
     }
 }
 
+fn user_memory(text: &str) -> Result<u64, String> {
+    let bytes = Quantity::parse(text).ok().and_then(|quantity| u64::try_from(quantity.units()).ok());
+    match bytes {
+        Some(bytes) if bytes == 0 || bytes >= MIN_USER_MEMORY_BYTES => Ok(bytes),
+        _ => Err("use a size of at least 4Mi, such as 64Mi or 1Gi, or 0 for no limit".into()),
+    }
+}
+
 fn group_id(name_or_id: &str) -> Result<Gid, String> {
     // The largest ID tells chown to keep the group.
     if let Some(id) = name_or_id.parse().ok().filter(|id| *id != u32::MAX) {
@@ -220,6 +258,16 @@ fn group_id(name_or_id: &str) -> Result<Gid, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn user_memory_is_zero_or_holds_the_largest_request() {
+        assert_eq!(user_memory("16Mi"), Ok(UserLimits::default().memory_bytes));
+        assert_eq!(user_memory("0"), Ok(0));
+
+        for invalid in ["", "16", "64m", "-1Gi", "lots"] {
+            assert!(user_memory(invalid).unwrap_err().contains("at least 4Mi"), "{invalid}");
+        }
+    }
 
     #[test]
     fn a_group_is_a_known_name_or_an_id() {

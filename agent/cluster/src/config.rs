@@ -69,6 +69,10 @@ pub struct Config {
     pub keep_deleted_logs: Duration,
     /// Whether the listeners limit each client and time out idle or stalled ones.
     pub limits_clients: bool,
+    /// They apply only with `limits_clients`.
+    pub user_limits: UserLimits,
+    /// How many sandboxes and containers are created at once: any number if 0, and derived from the cores if absent.
+    pub max_pod_starts: Option<u32>,
     /// Whether pods and listeners keep running after this node has been removed from the cluster.
     pub serves_after_removal: bool,
     /// The node's name. Defaults to the host name.
@@ -111,6 +115,8 @@ impl Default for Config {
             evicts_for_storage: true,
             keep_deleted_logs: Duration::from_secs(24 * 3600),
             limits_clients: true,
+            user_limits: UserLimits::default(),
+            max_pod_starts: None,
             serves_after_removal: false,
             name: None,
             upstream_dns: Vec::new(),
@@ -119,6 +125,24 @@ impl Default for Config {
             commit: None,
             built: None,
         }
+    }
+}
+
+/// What one user may hold on this node. 0 turns a limit off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct UserLimits {
+    /// Reads in flight, and as many writes.
+    pub requests: u64,
+    pub watches: u64,
+    pub streams: u64,
+    pub connections: u64,
+    /// Of unsent responses, and as much of request bodies.
+    pub memory_bytes: u64,
+}
+
+impl Default for UserLimits {
+    fn default() -> UserLimits {
+        UserLimits { requests: 512, watches: 2048, streams: 512, connections: 2048, memory_bytes: 16 << 20 }
     }
 }
 

@@ -1,5 +1,6 @@
 //! What every part of the agent needs: flags, the node's identity, the mesh, the store and the keyring.
 
+pub mod client_limits;
 pub mod client_runtime;
 pub mod clock;
 pub mod cluster;

@@ -24,6 +24,7 @@ pub struct Metrics {
     pub registry_requests: Family<Labels<2, String>, Counter>,
     pub write_seconds: Family<Labels<1>, Histogram>,
     pub planning_seconds: Histogram,
+    pub waiting_pod_starts: Gauge,
     /// By host. Replaced whenever the Ingress routes change.
     pub ingress_expiry: Family<Labels<1, String>, Gauge<f64, AtomicU64>>,
 }
@@ -40,6 +41,7 @@ pub static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
     registry_requests: Family::default(),
     write_seconds: Family::new_with_constructor(seconds_histogram),
     planning_seconds: seconds_histogram(),
+    waiting_pod_starts: Gauge::default(),
     ingress_expiry: Family::default(),
 });
 
@@ -78,6 +80,9 @@ impl Metrics {
 
         let help = "Duration of one pass of the controllers and the scheduler";
         registry.register("skein_scheduler_pass_duration_seconds", help, self.planning_seconds.clone());
+
+        let help = "Sandboxes and containers that wait for their turn to be created";
+        registry.register("skein_pod_starts_waiting", help, self.waiting_pod_starts.clone());
 
         let help = "When an Ingress host's certificate expires";
         registry.register(

@@ -27,8 +27,8 @@ impl Slots {
         Slots(Mutex::new(State { queue: FairQueue::new(limits), waiters: BTreeMap::new() }))
     }
 
-    pub fn waiting(&self, flow: &Flow) -> usize {
-        self.0.lock().queue.waiting(flow)
+    pub fn waiting(&self) -> usize {
+        self.0.lock().queue.waiting()
     }
 
     /// Cancel-safe.
@@ -91,7 +91,7 @@ mod tests {
         let flow = FLOW;
         let first = slots.acquire(&flow, Stage::New).await;
         assert!(slots.acquire(&flow, Stage::New).now_or_never().is_none());
-        assert_eq!(slots.waiting(&flow), 0);
+        assert_eq!(slots.waiting(), 0);
 
         // This one is abandoned after its grant.
         let mut second = Box::pin(slots.acquire(&flow, Stage::New));

@@ -1,4 +1,4 @@
-//! Shares a few slots among competing flows of work, such as the lists of users or the pod starts of workloads.
+//! Shares a few slots among competing flows of work, such as the requests of users or the pod starts of workloads.
 //!
 //! Higher priorities go first, and the flows of one priority take turns. Work in a slot may hang, so:
 //!
@@ -69,8 +69,8 @@ impl FairQueue {
         }
     }
 
-    pub fn waiting(&self, flow: &Flow) -> usize {
-        self.backlogs.iter().find(|backlog| backlog.flow == *flow).map_or(0, Backlog::len)
+    pub fn waiting(&self) -> usize {
+        self.backlogs.iter().map(Backlog::len).sum()
     }
 
     pub fn enter(&mut self, flow: &Flow, stage: Stage) -> Ticket {

@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use agent_cluster::client_limits::Share;
 use agent_cluster::store::Store;
 use api::errors::ApiError;
 use parking_lot::{Mutex, MutexGuard};
@@ -152,6 +153,7 @@ impl Authorizer {
 pub struct Caller {
     pub user: User,
     pub authorizer: Authorizer,
+    pub share: Share,
     notes: Mutex<Notes>,
 }
 
@@ -183,8 +185,8 @@ pub struct Deletion {
 }
 
 impl Caller {
-    pub fn new(user: User, authorizer: Authorizer) -> Caller {
-        Caller { user, authorizer, notes: Mutex::default() }
+    pub fn new(user: User, authorizer: Authorizer, share: Share) -> Caller {
+        Caller { user, authorizer, share, notes: Mutex::default() }
     }
 
     pub fn may(&self, attributes: &Attributes<'_>) -> bool {

@@ -45,6 +45,7 @@ mod webhooks;
 
 use std::sync::Arc;
 
+use agent_cluster::client_limits::Share;
 use agent_cluster::keyring::data_keys::KeyAccess;
 use agent_cluster::store::{Store, TransactError};
 use api::errors::ApiError;
@@ -162,6 +163,11 @@ pub struct Objects {
 impl Objects {
     pub fn on_behalf_of(&self, caller: &Arc<Caller>) -> Objects {
         Objects { caller: Some(caller.clone()), ..self.clone() }
+    }
+
+    /// The caller's share of this node. The agent's own has no limits.
+    pub fn share(&self) -> Share {
+        self.caller.as_ref().map(|caller| caller.share.clone()).unwrap_or_default()
     }
 
     /// A view with the requested freshness.

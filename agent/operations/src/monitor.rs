@@ -4,6 +4,7 @@
 
 pub mod autoscaler;
 pub mod census;
+mod clients;
 mod containers;
 pub mod custom_kinds;
 pub mod failover;

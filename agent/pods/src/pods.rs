@@ -88,7 +88,7 @@ struct Worker {
 
 /// Runs the node's pods until the process ends.
 pub async fn run(host: Arc<PodHost>, mut events: Events) {
-    let shared = Arc::new(Shared::default());
+    let shared = Arc::new(Shared::new(host.cluster.config.max_pod_starts));
     let worker = Worker {
         cluster: host.cluster.clone(),
         host: host.clone(),

@@ -7,6 +7,7 @@ pub mod audit;
 mod authentication;
 mod binding;
 pub(crate) mod certificates;
+mod client_connection;
 mod connect;
 mod conversion;
 mod discovery;
@@ -15,6 +16,7 @@ mod eviction;
 pub mod http;
 mod impersonation;
 pub mod kubelet;
+mod limits;
 pub mod listen;
 pub(crate) mod lists;
 mod local_pods;
@@ -40,6 +42,7 @@ mod write_options;
 
 use std::sync::Arc;
 
+use agent_cluster::client_limits::Share;
 use agent_cluster::cluster::Cluster;
 use agent_cluster::keyring::data_keys::KeyAccess;
 use agent_cluster::metrics::METRICS;
@@ -64,7 +67,9 @@ use crate::server::passwords::Passwords;
 use crate::server::pod_streams::PodAccess;
 pub use agent_objects::access::User;
 use audit::{AuditLog, Entry};
+use client_connection::Protocol;
 use http::{HttpResponse, Reply};
+use limits::Ticket;
 use listen::Connection;
 use path::{Query, Route};
 use permissions::RequestInfo;
@@ -132,18 +137,31 @@ async fn respond(server: Arc<ApiServer>, user: Option<User>, mut request: Reques
     let credential = Connection::credential_of(&request).filter(|_| user.is_some());
     let expiry_warning = credential.and_then(|credential| credential.warning(&server.cluster.store));
 
-    let reply = match admit(&server, user, &info, target, &mut request, &mut entry).await {
-        Ok((caller, target)) => {
-            let reply = dispatch(&server, &caller, target, request).await;
-            let warnings = std::mem::take(&mut caller.notes().warnings);
-            let reply = match reply {
-                Err(denial @ ApiError::Webhook { .. }) => Ok(http::status(&denial)),
-                reply => reply,
-            };
-            reply.map(|response| http::with_warnings(response, &warnings))
+    // Root's socket is exempt from the limits, also when it impersonates.
+    let is_on_socket = user.as_ref().is_some_and(|user| user.is_local);
+    let identity = identify(&server, user, &mut request, &mut entry).await;
+    let ticket = match &identity {
+        Ok(user) if !is_on_socket => {
+            let counted_as = limits::api_request(request.method(), &verb, target.as_ref().ok());
+            Ticket::new(Protocol::Api, &user.name, counted_as, &request)
         }
-        Err(error) => http::refuse(request, error).await,
+        _ => Ticket::default(),
     };
+
+    let share = ticket.share().clone();
+    let handler = {
+        let server = &*server;
+        let info = &info;
+        let entry = &mut entry;
+        move |request: Request<Incoming>| async move {
+            let method = request.method().clone();
+            match admit(server, identity, share, info, target, &method, entry).await {
+                Ok((caller, target)) => serve(server, &caller, target, request).await,
+                Err(error) => http::refuse(request, error).await,
+            }
+        }
+    };
+    let reply = ticket.run(request, handler).await.flatten();
 
     let mut response = match reply {
         Ok(response) => response,
@@ -164,7 +182,19 @@ async fn respond(server: Arc<ApiServer>, user: Option<User>, mut request: Reques
     entry.code = Some(response.status().as_u16());
     record_metrics(&verb, &resource, response.status(), agent_cluster::clock::monotonic() - start_time);
 
-    http::with_warnings(response, expiry_warning.as_slice())
+    ticket.attach(http::with_warnings(response, expiry_warning.as_slice()))
+}
+
+/// Runs the handler of an admitted request.
+async fn serve(server: &ApiServer, caller: &Arc<Caller>, target: Route, request: Request<Incoming>) -> Reply {
+    let reply = dispatch(server, caller, target, request).await;
+    let warnings = std::mem::take(&mut caller.notes().warnings);
+    let reply = match reply {
+        Err(denial @ ApiError::Webhook { .. }) => Ok(http::status(&denial)),
+        reply => reply,
+    };
+
+    reply.map(|response| http::with_warnings(response, &warnings))
 }
 
 fn record_metrics(verb: &str, resource: &str, status: StatusCode, duration: std::time::Duration) {
@@ -175,22 +205,23 @@ fn record_metrics(verb: &str, resource: &str, status: StatusCode, duration: std:
     METRICS.count_api_request(verb, resource, code);
 }
 
-/// Authenticates and authorizes a request. Every handler is behind this check.
+/// Authorizes a request. Every handler is behind this check.
 async fn admit(
     server: &ApiServer,
-    connection_user: Option<User>,
+    identity: Result<User, ApiError>,
+    share: Share,
     info: &RequestInfo,
     route: Result<Route, ApiError>,
-    request: &mut Request<Incoming>,
+    method: &Method,
     entry: &mut Entry,
 ) -> Result<(Arc<Caller>, Route), ApiError> {
-    let user = identify(server, connection_user, request, entry).await?;
+    let user = identity?;
 
     // Authorize, as the impersonated user if there is one.
     let permissions = info.permissions(route.as_ref().ok());
     require_permissions(server, &user, &permissions, entry).await?;
 
-    let unrestricted_action = permissions::unrestricted_action(request.method(), route.as_ref().ok());
+    let unrestricted_action = permissions::unrestricted_action(method, route.as_ref().ok());
     if let Some(permission) = permissions.first().or(unrestricted_action.as_ref())
         && audit::is_notable(permission)
         && !entry.is_status_poll()
@@ -198,7 +229,7 @@ async fn admit(
         entry.describe(permission);
     }
 
-    let caller = Arc::new(Caller::new(user, server.authorizer.clone()));
+    let caller = Arc::new(Caller::new(user, server.authorizer.clone(), share));
     entry.caller = Some(caller.clone());
     Ok((caller, route?))
 }

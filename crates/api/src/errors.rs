@@ -149,9 +149,9 @@ pub enum ApiError {
     /// The message includes the disruption budget's required and current counts.
     #[error("Cannot evict pod as it would violate the pod's disruption budget.")]
     Disruption(String),
-    /// The request had no effect.
-    #[error("too many of this user's lists are waiting on this node: send fewer at a time, or use a watch")]
-    TooManyLists,
+    /// The user or the node has reached a limit. The request had no effect.
+    #[error("{0}")]
+    TooManyRequests(String),
     /// No leader or quorum was available in time. The request had no effect.
     #[error("{0}")]
     Unavailable(String),
@@ -202,7 +202,7 @@ impl ApiError {
             ApiError::NotAcceptable => (406, "NotAcceptable"),
             ApiError::TooLarge { .. } | ApiError::TooManyOperations { .. } => (413, "RequestEntityTooLarge"),
             ApiError::Expired { .. } | ApiError::ExpiredPage { .. } => (410, "Expired"),
-            ApiError::Disruption(_) | ApiError::TooManyLists => (429, "TooManyRequests"),
+            ApiError::Disruption(_) | ApiError::TooManyRequests(_) => (429, "TooManyRequests"),
             ApiError::FutureRevision { .. } => (504, "Timeout"),
             ApiError::Unavailable(_) | ApiError::Starting => (503, "ServiceUnavailable"),
             ApiError::OutcomeUnknown(_) => (504, "Timeout"),
@@ -285,7 +285,7 @@ impl ApiError {
                 let to_json = |cause: &Cause| json!({"reason": cause.reason, "message": cause.message, "field": cause.field});
                 Some(json!({"causes": causes.iter().map(to_json).collect::<Value>()}))
             }
-            ApiError::TooManyLists => Some(json!({"retryAfterSeconds": 1})),
+            ApiError::TooManyRequests(_) => Some(json!({"retryAfterSeconds": 1})),
             ApiError::Disruption(why) => {
                 Some(json!({"causes": [{"reason": "DisruptionBudget", "message": why}]}))
             }

@@ -57,7 +57,7 @@ fn one_flow_cannot_take_the_reserve() {
     let mut queue = queue(2);
     let job = enter(&mut queue, &flow("job", 0), 100);
     assert_eq!(grant_all(&mut queue, 0), job[..2]);
-    assert_eq!(queue.waiting(&flow("job", 0)), 98);
+    assert_eq!(queue.waiting(), 98);
 
     let others = ["a", "b", "c"].map(|name| enter(&mut queue, &flow(name, 0), 2)[0]);
     assert_eq!(grant_all(&mut queue, 0), others[..2]);

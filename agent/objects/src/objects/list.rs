@@ -26,7 +26,22 @@ pub struct Selection {
 impl Selection {
     /// The object of an entry, if it is selected. Its fields are not compared yet if it still needs [`Model::convert`].
     pub fn read(&self, entry: &Entry) -> Result<Option<Object>, ApiError> {
+        if self.lacks_required_text(entry.value()) {
+            return Ok(None);
+        }
+
         Ok(Some(self.model.read(self.cipher.read_for_list(entry)?)).filter(|object| self.matches(object)))
+    }
+
+    /// Whether a stored object cannot match the field selector, which is far cheaper to find out than to decode it.
+    fn lacks_required_text(&self, stored: &[u8]) -> bool {
+        if self.fields.is_empty() || !verbatim::is_stored_form(self.model.kind) {
+            return false;
+        }
+
+        let values = TEXT_FIELDS.iter().filter_map(|field| self.fields.required_value(field));
+        let mut literals = values.filter(|value| is_stored_literally(value));
+        literals.any(|value| memchr::memmem::find(stored, format!("\"{value}\"").as_bytes()).is_none())
     }
 
     pub fn matches(&self, object: &Object) -> bool {
@@ -50,8 +65,18 @@ impl Selection {
     }
 }
 
-/// The number of objects examined before yielding to other tasks.
+/// The fields by which clients commonly select a few of many objects. Their values are strings.
+const TEXT_FIELDS: [&str; 3] = ["metadata.name", "spec.nodeName", "status.phase"];
+
+/// Whether every object whose field has this value contains it unescaped. Some values also select an absent field.
+fn is_stored_literally(value: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-".contains(&byte);
+    !matches!(value, "" | "false" | "0") && value.bytes().all(is_plain)
+}
+
+/// The number and the size of the objects examined before yielding to other tasks.
 const SCAN_CHUNK: usize = 1_000;
+const SCAN_BYTES: usize = 256 << 10;
 /// The stored size after which a chunk ends.
 pub const CHUNK_BYTES: usize = 64 << 10;
 
@@ -180,13 +205,16 @@ impl PageReader {
         let Some(from) = self.next_key.take() else { return Ok(0) };
         let mut count = 0;
         let mut bytes = 0;
+        let mut scanned_bytes = 0;
         let mut next_start = None;
         for (scanned, entry) in self.entries(&from)?.enumerate() {
-            if count == self.remaining || bytes >= CHUNK_BYTES || scanned == SCAN_CHUNK {
+            let has_scanned_enough = scanned == SCAN_CHUNK || scanned_bytes >= SCAN_BYTES;
+            if count == self.remaining || bytes >= CHUNK_BYTES || has_scanned_enough {
                 next_start = Some(entry.key().to_vec());
                 break;
             }
 
+            scanned_bytes += entry.value().len();
             if take(&self.selection, entry)? {
                 bytes += entry.value().len();
                 count += 1;
@@ -255,6 +283,33 @@ pub fn item(kind: &api::Kind, object: Object) -> Value {
 mod tests {
     use super::*;
     use agent_cluster::testing::Bed;
+
+    #[test]
+    fn search_in_the_stored_text_excludes_only_what_cannot_match() {
+        let kind = api::typed::Pod::KIND;
+        let pod = Object(json!({"metadata": {"name": "a:b"}, "spec": {"nodeName": "host1"}}));
+        let cases = [
+            ("spec.nodeName=host1", false),
+            ("spec.nodeName!=host2", false),
+            ("metadata.name=a:b", false),
+            ("status.phase=", false),
+            ("status.phase=false", false),
+            ("spec.nodeName=host", true),
+            ("spec.nodeName=host1,status.phase=Running", true),
+        ];
+
+        for (text, is_excluded) in cases {
+            let selection = Selection {
+                model: Model::builtin(kind),
+                namespace: None,
+                labels: LabelSelector::parse("").unwrap(),
+                fields: FieldSelector::parse(kind, text).unwrap(),
+                cipher: Cipher::default(),
+            };
+            assert_eq!(selection.lacks_required_text(&pod.to_vec()), is_excluded, "{text}");
+            assert_eq!(selection.matches(&pod), !is_excluded, "{text}");
+        }
+    }
 
     #[test]
     fn an_expired_token_is_answered_with_one_that_continues_in_the_current_state() {

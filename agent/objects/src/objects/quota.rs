@@ -82,7 +82,7 @@ impl Objects {
         write: Transition<'_>,
     ) -> Result<Result<Revision, TransactError>, ApiError> {
         if charges(&self.store.view(), write).is_ok_and(|charges| charges.is_empty()) {
-            return Ok(self.store.transact(plan.build(), None).await);
+            return Ok(self.transact_in_turn(plan).await);
         }
 
         let lock = namespace_lock(write.new.map_or("", Object::namespace)).lock();
@@ -101,7 +101,7 @@ impl Objects {
                 plan.expect_revision(key, *revision).put(key, quota.to_vec())
             });
 
-            match self.store.transact(charged_plan.build(), None).await {
+            match self.transact_in_turn(charged_plan).await {
                 Err(TransactError::CompareFailed { key, .. })
                     if charges.iter().any(|(quota_key, ..)| key.0.as_ref() == quota_key.as_bytes()) => {}
                 outcome => return Ok(outcome),
@@ -109,6 +109,13 @@ impl Objects {
         }
 
         Err(contention_error())
+    }
+
+    /// Admission is over, so no webhook is called while the slot is held.
+    async fn transact_in_turn(&self, plan: TransactionBuilder) -> Result<Revision, TransactError> {
+        let share = self.share();
+        let _slot = share.write_slot().await;
+        self.store.transact(plan.build(), None).await
     }
 }
 

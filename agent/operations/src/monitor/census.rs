@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::CStr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use agent_cluster::client_limits::{self, Limiter};
 use api::keys;
 use raft_store::View;
 
@@ -24,6 +25,11 @@ pub(super) fn add(page: &mut Page, view: &View) {
 
     let tasks = agent_cluster::client_runtime::task_count();
     page.gauge("skein_census_tasks", "Tasks of the agent's main and client runtimes", tasks as f64);
+
+    // One series for each, so that a user who is never forgotten shows as a leaked series.
+    let users = client_limits::limiter().map(Limiter::users).unwrap_or_default();
+    let rows = users.iter().map(|user| (labels([("client", user)]), 1.0));
+    page.add("skein_census_clients", "Clients for which the limits keep state", rows);
 
     let mut counts = BTreeMap::<String, f64>::new();
     for entry in view.prefix(b"", None) {

@@ -80,6 +80,7 @@ pub async fn page(monitor: &Monitor) -> String {
 
     add_nodes(&mut page, cluster, &view);
     add_traffic(&mut page);
+    super::clients::add(&mut page);
     super::kubelet::add_running(&mut page, &monitor.runtime, cluster.name()).await;
 
     let certificate = pki::certificate_der(&monitor.credential.certificate());

@@ -30,6 +30,10 @@ pub struct Shared {
 }
 
 impl Shared {
+    pub fn new(max_pod_starts: Option<u32>) -> Shared {
+        Shared { start_queue: StartQueue::new(max_pod_starts), ..Shared::default() }
+    }
+
     /// Whether the worker's wait for a quorum after the agent's start is over.
     pub fn is_confirmed(&self) -> bool {
         self.is_confirmed.load(Ordering::Acquire)

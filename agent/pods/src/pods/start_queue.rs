@@ -2,6 +2,7 @@
 //!
 //! The runtime's deadlines begin with the slot. Pulls, waits for claims, and hooks hold none.
 
+use agent_cluster::metrics::METRICS;
 use agent_cluster::slots::{Slot, Slots};
 use agent_cores::fair_queue::{Flow, Limits, Stage};
 use api::Object;
@@ -16,20 +17,50 @@ pub struct StartQueue(Slots);
 
 impl Default for StartQueue {
     fn default() -> StartQueue {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let slots = MIN_SLOTS.max(cores * SLOTS_PER_CORE);
-
-        StartQueue(Slots::new(Limits { slots, stall_timeout_ms: STALL_TIMEOUT_MS }))
+        StartQueue::new(None)
     }
 }
 
 impl StartQueue {
+    /// See [`agent_cluster::config::Config::max_pod_starts`].
+    pub fn new(max_starts: Option<u32>) -> StartQueue {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let slots = match max_starts {
+            None => MIN_SLOTS.max(cores * SLOTS_PER_CORE),
+            Some(0) => u32::MAX as usize,
+            Some(count) => count as usize,
+        };
+
+        StartQueue(Slots::new(Limits { slots, stall_timeout_ms: STALL_TIMEOUT_MS }))
+    }
+
     pub async fn for_sandbox(&self, pod: &Object) -> Slot<'_> {
-        self.0.acquire(&flow_of(pod), Stage::New).await
+        self.acquire(pod, Stage::New).await
     }
 
     pub async fn for_container(&self, pod: &Object) -> Slot<'_> {
-        self.0.acquire(&flow_of(pod), Stage::Continued).await
+        self.acquire(pod, Stage::Continued).await
+    }
+
+    async fn acquire(&self, pod: &Object, stage: Stage) -> Slot<'_> {
+        let _counted = WaitingStart::new();
+        self.0.acquire(&flow_of(pod), stage).await
+    }
+}
+
+/// Counts a start in the metrics until its wait ends or is cancelled.
+struct WaitingStart;
+
+impl WaitingStart {
+    fn new() -> WaitingStart {
+        METRICS.waiting_pod_starts.inc();
+        WaitingStart
+    }
+}
+
+impl Drop for WaitingStart {
+    fn drop(&mut self) {
+        METRICS.waiting_pod_starts.dec();
     }
 }
 

@@ -20,6 +20,7 @@ mod volumes;
 
 use std::sync::Arc;
 
+use agent_cluster::client_limits::Resource;
 use agent_objects::access::{Attributes, Caller};
 use agent_objects::objects::{Freshness, Objects, Target};
 use api::Object;
@@ -28,13 +29,15 @@ use api::kinds::Kind;
 use docker_compat::filters::Filters;
 use hyper::body::Incoming;
 use hyper::header::HeaderValue;
-use hyper::{Method, Request};
+use hyper::{Method, Request, StatusCode};
 use raft_store::View;
 use runtime::ids::{ContainerName, PodUid};
 use serde_json::{Value, json};
 
 use super::audit::Entry;
+use super::client_connection::Protocol;
 use super::http::{self, HttpResponse};
+use super::limits::{self, Ticket};
 use super::path::{Query, unescape};
 use super::skein_api::new_containers::ContainerApi;
 use super::{ApiServer, User, request_span};
@@ -218,6 +221,11 @@ async fn handle_request(
     user: Option<User>,
     request: Request<Incoming>,
 ) -> HttpResponse {
+    let ticket = match (&user, counted_as(request.method(), request.uri().path())) {
+        (Some(user), Some(resource)) => Ticket::new(Protocol::Docker, &user.name, resource, &request),
+        _ => Ticket::default(),
+    };
+
     let outcome = match (user, server) {
         (None, _) => Err(Failure(403, "only root may use this socket".into())),
         (_, Err(error)) => Err(error.into()),
@@ -231,10 +239,11 @@ async fn handle_request(
             request_span::record_user(&user);
             entry.user = Some(user.clone());
 
-            let caller = Arc::new(Caller::new(user, server.authorizer.clone()));
+            let caller = Arc::new(Caller::new(user, server.authorizer.clone(), ticket.share().clone()));
             let call =
                 Call { server, sessions, caller, query: Arc::new(Query::parse(request.uri().query())) };
-            let outcome = Box::pin(route(&call, &path, request)).await;
+            let outcome = ticket.run(request, |request| route(&call, &path, request)).await;
+            let outcome = outcome.unwrap_or_else(|error| Err(error.into()));
             entry.code = Some(
                 outcome.as_ref().map_or_else(|failure| failure.0, |response| response.status().as_u16()),
             );
@@ -249,8 +258,25 @@ async fn handle_request(
     {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
+    if response.status() == StatusCode::TOO_MANY_REQUESTS {
+        http::set_retry_after(&mut response);
+    }
 
-    response
+    ticket.attach(response)
+}
+
+/// What a request counts as in its user's share. The health check is exempt.
+fn counted_as(method: &Method, path: &str) -> Option<Resource> {
+    let parts = path_segments(path).unwrap_or_default();
+    let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
+    match parts.as_slice() {
+        ["_ping"] => None,
+        ["events"] | ["containers", _, "wait" | "stats"] => Some(Resource::Watches),
+        ["exec", _, "start"] | ["containers", _, "logs" | "attach" | "archive" | "export"] => {
+            Some(Resource::Streams)
+        }
+        _ => Some(limits::short_request(method)),
+    }
 }
 
 /// The segments of a path after its version.

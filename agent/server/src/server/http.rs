@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use agent_cluster::client_limits::{Claim, Refusal, Resource, Share};
 use agent_cluster::clock::spawn;
 use api::errors::{ApiError, REASON_HEADER, Reason};
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Frame, Incoming};
 use hyper::header::{ACCEPT, CONTENT_TYPE, EXPECT, HeaderName, HeaderValue};
 use hyper::{Request, Response};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
@@ -126,14 +128,18 @@ pub fn plain(code: u16, text: &str) -> HttpResponse {
 /// The `Status` document of an error.
 pub fn status(error: &ApiError) -> HttpResponse {
     let mut response = json(error.code_and_reason().0, &error.to_status());
-    if let ApiError::Unavailable(_) | ApiError::Starting | ApiError::TooManyLists = error {
-        response.headers_mut().insert("retry-after", HeaderValue::from_static("1"));
+    if let ApiError::Unavailable(_) | ApiError::Starting | ApiError::TooManyRequests(_) = error {
+        set_retry_after(&mut response);
     }
     if let Some(reason) = error.reason() {
         set_reason(&mut response, reason);
     }
 
     response
+}
+
+pub fn set_retry_after(response: &mut HttpResponse) {
+    response.headers_mut().insert("retry-after", HeaderValue::from_static("1"));
 }
 
 /// Tells the client why its request failed, so that it need not read the message.
@@ -198,7 +204,21 @@ pub fn with_warnings(mut response: HttpResponse, warnings: &[String]) -> HttpRes
     response
 }
 
-/// Reads the whole body. Fails if it exceeds the limit or stalls.
+/// The memory that a request's body takes of its user's share. It is among the request's extensions.
+#[derive(Clone)]
+pub(super) struct BodyClaim(Arc<Mutex<Claim>>);
+
+impl BodyClaim {
+    pub fn new(share: &Share) -> BodyClaim {
+        BodyClaim(Arc::new(Mutex::new(share.empty_claim(Resource::RequestBytes))))
+    }
+
+    pub fn grow_to(&self, bytes: u64) -> Result<(), Refusal> {
+        self.0.lock().grow_to(bytes)
+    }
+}
+
+/// Reads the whole body. Fails if it exceeds a limit or stalls.
 pub async fn body(request: Request<Incoming>) -> Result<Bytes, ApiError> {
     body_with_idle_timeout(BODY_IDLE_TIMEOUT, request).await
 }
@@ -208,9 +228,22 @@ pub(super) async fn body_with_idle_timeout(
     request: Request<Incoming>,
 ) -> Result<Bytes, ApiError> {
     let expects_continue = request.headers().contains_key(EXPECT);
+    let claim = request.extensions().get::<BodyClaim>().cloned();
     let mut body = request.into_body();
     let mut bytes = Vec::new();
-    while bytes.len() as u64 + body.size_hint().lower() <= MAX_BODY_BYTES as u64 {
+    let error = loop {
+        let known_size = bytes.len() as u64 + body.size_hint().lower();
+        if known_size > MAX_BODY_BYTES as u64 {
+            break ApiError::TooLarge { limit: MAX_BODY_BYTES };
+        }
+
+        // Waiting for memory could deadlock: HTTP/2 bodies share a window, which a waiting one would fill.
+        if let Some(claim) = &claim
+            && let Err(refusal) = claim.grow_to(known_size)
+        {
+            break refusal.into();
+        }
+
         match tokio::time::timeout(idle_timeout, body.frame()).await {
             Ok(None) => return Ok(bytes.into()),
             Ok(Some(Ok(frame))) => {
@@ -229,14 +262,14 @@ pub(super) async fn body_with_idle_timeout(
                 )));
             }
         }
-    }
+    };
 
     // A client that waits for 100 Continue will not send a body now.
     if !(expects_continue && bytes.is_empty()) {
         drain(body).await;
     }
 
-    Err(ApiError::TooLarge { limit: MAX_BODY_BYTES })
+    Err(error)
 }
 
 /// Rejects a request without using its body.

@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use agent_cluster::client_limits::Resource;
 use agent_cluster::clock::spawn;
 use agent_cluster::cluster::Cluster;
 use agent_cluster::config::KUBELET_PORT;
@@ -18,7 +19,9 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use super::audit::Entry;
-use super::http::{self, HttpResponse};
+use super::client_connection::Protocol;
+use super::http::{self, HttpResponse, Reply};
+use super::limits::Ticket;
 use super::listen::{self, Handler, ListenerOptions};
 use super::{ApiServer, User, identify, metrics, require_permissions};
 
@@ -99,24 +102,42 @@ async fn bind(port: u16, on_busy: impl Fn()) -> tokio::net::TcpListener {
 
 async fn handle(server: Arc<ApiServer>, user: Option<User>, mut request: Request<Incoming>) -> HttpResponse {
     let mut entry = Entry::begin(&server.audit, &request);
-    let reply = match admit(&server, user, &mut request, &mut entry).await {
-        Ok(report) => metrics::report(&server.monitor, server.cluster.name(), report, request).await,
-        Err(error) => http::refuse(request, error).await,
+    let identity = identify(&server, user, &mut request, &mut entry).await;
+    let report = Report::from_path(request.uri().path().trim_matches('/'));
+    let ticket = match &identity {
+        Ok(user) if report != Some(Report::Health) => {
+            Ticket::new(Protocol::Api, &user.name, Resource::Reads, &request)
+        }
+        _ => Ticket::default(),
     };
 
-    let response = reply.unwrap_or_else(|error| http::status(&error));
+    let reply = ticket.run(request, |request| serve(&server, identity, report, request, &mut entry)).await;
+    let response = reply.flatten().unwrap_or_else(|error| http::status(&error));
     entry.code = Some(response.status().as_u16());
-    response
+
+    ticket.attach(response)
+}
+
+async fn serve(
+    server: &ApiServer,
+    identity: Result<User, ApiError>,
+    report: Option<Report>,
+    request: Request<Incoming>,
+    entry: &mut Entry,
+) -> Reply {
+    match admit(server, identity, report, entry).await {
+        Ok(report) => metrics::report(&server.monitor, server.cluster.name(), report, request).await,
+        Err(error) => http::refuse(request, error).await,
+    }
 }
 
 async fn admit(
     server: &ApiServer,
-    connection_user: Option<User>,
-    request: &mut Request<Incoming>,
+    identity: Result<User, ApiError>,
+    report: Option<Report>,
     entry: &mut Entry,
 ) -> Result<Report, ApiError> {
-    let user = identify(server, connection_user, request, entry).await?;
-    let report = Report::from_path(request.uri().path().trim_matches('/'));
+    let user = identity?;
 
     // Only reads are served, so every request needs the verb `get`.
     let permission = |subresource: &'static str| {

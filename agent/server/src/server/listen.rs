@@ -34,6 +34,7 @@ use tokio_rustls::server::TlsStream;
 use tracing::{debug, info, warn};
 
 use super::certificates::{CertificateUser, Certificates, Presented};
+use super::client_connection::{ClientConnection, Protocol};
 use super::http::HttpResponse;
 use super::{ApiServer, User, request_span, serve_store_stream};
 use closable::Closable;
@@ -163,6 +164,7 @@ impl Connection {
 /// One connection's requests and timeouts.
 struct Session {
     connection: Connection,
+    client: Arc<ClientConnection>,
     /// What the connection occupies until it is authenticated.
     slot: Option<Box<dyn Send>>,
     requests: Requests,
@@ -177,6 +179,7 @@ impl Default for Session {
     fn default() -> Session {
         Session {
             connection: Connection::default(),
+            client: Arc::default(),
             slot: None,
             requests: Requests::default(),
             idle_timeout: are_limited().then_some(IDLE_TIMEOUT),
@@ -303,9 +306,11 @@ pub fn serve_https(
                             identity.as_ref().and(tls.peer_certificates().and_then(<[_]>::first));
                         let keys_dropped = dropped_keys::wait(credential, roots, certificate.cloned());
                         let lapsed = until_credential_lapses(identity.clone(), options.credential_store);
+                        let evicted = until_evicted(&session.client, identity.as_ref());
                         let stream = Closable::until(stream, async {
                             tokio::select! {
                                 () = keys_dropped => {}
+                                () = evicted => {}
                                 () = lapsed => {}
                             }
                         });
@@ -359,6 +364,19 @@ fn presented<S>(
     identity.map(CertificateUser::presented).or_else(expired).map(Arc::new)
 }
 
+/// Counts a connection with a certificate at once, because it may never send a request.
+fn until_evicted(
+    client: &Arc<ClientConnection>,
+    identity: Option<&CertificateUser>,
+) -> impl Future<Output = ()> + use<> {
+    if let Some(identity) = identity {
+        // A request on a refused connection gets the error.
+        let _ = client.count_for(&client.share_of(Protocol::Api, &identity.user.name));
+    }
+
+    client.clone().until_evicted()
+}
+
 /// Returns when a connection must end, with all its watches and streams, because its certificate is no longer valid.
 async fn until_credential_lapses(identity: Option<CertificateUser>, credentials: Store) {
     let Some(identity) = identity else { return std::future::pending().await };
@@ -401,7 +419,7 @@ pub async fn claim(socket: &Path) -> Result<File, ListenError> {
     Err(ListenError::AnotherAgent(socket.display().to_string()))
 }
 
-/// Serves a Unix socket to root, and to the members of `group`, until the process ends.
+/// Serves a Unix socket to root, and to the members of `group`, on the current runtime until the process ends.
 pub fn serve_unix(path: &Path, group: Option<Gid>, handler: Handler) -> Result<(), ListenError> {
     let to_error = |cause| ListenError::Socket { path: path.display().to_string(), cause };
     let _ = std::fs::remove_file(path);
@@ -424,7 +442,9 @@ pub fn serve_unix(path: &Path, group: Option<Gid>, handler: Handler) -> Result<(
                 Ok(uid) if group.is_some() => Some(User { name: format!("local:{uid}"), ..User::root() }),
                 _ => None,
             };
-            spawn(serve(stream, move || user.clone(), handler.clone(), Session::default()));
+            let session = Session::default();
+            let stream = Closable::until(stream, session.client.clone().until_evicted());
+            spawn(serve(stream, move || user.clone(), handler.clone(), session));
         }
     });
 
@@ -464,8 +484,9 @@ async fn serve<S>(stream: S, user: impl Fn() -> Option<User>, handler: Handler, 
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let Session { connection, requests, idle_timeout: idle_limit, unread_timeout: unread_limit, .. } =
-        session;
+    let Session {
+        connection, client, requests, idle_timeout: idle_limit, unread_timeout: unread_limit, ..
+    } = session;
     let is_authenticated = user().is_some();
     let mut is_closing = false;
     let mut seen_activity = 0;
@@ -473,6 +494,7 @@ where
     let request_counter = requests.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(connection.clone());
+        request.extensions_mut().insert(client.clone());
         let in_flight = request_counter.begin();
         let span = request_span::new(&request);
         let response = request_span::run(span, handler(user(), request));

@@ -2,23 +2,23 @@
 //!
 //! A stalled client is disconnected, because the listed state stays in memory until it is sent.
 
-mod queue;
-
 use std::time::Duration;
 
+use agent_cluster::client_limits::Share;
 use agent_cluster::clock::spawn;
 use agent_objects::objects::Objects;
 use agent_objects::objects::list::{self, PageReader};
 use agent_objects::objects::model::Model;
 use api::errors::ApiError;
 use api::{Object, tables};
-use http_body_util::BodyExt;
+use bytes::Bytes;
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use tokio::sync::mpsc;
 use tracing::debug;
 
 use super::http::{self, Reply};
-use queue::Turns;
+use super::limits;
 
 /// Chunks queued for a slow client, and the timeout for sending one.
 const QUEUED_CHUNKS: usize = 2;
@@ -44,31 +44,51 @@ pub async fn respond(objects: &Objects, form: Form, reader: PageReader) -> Reply
     let prefix = form.head(reader.model());
     let mut writer = ListWriter { form, reader, prefix };
 
-    let mut turns = Turns::admit(objects).await?;
-    let (mut next_chunk, mut has_more) = turns.run(writer.next_chunk()).await?;
+    let share = objects.share();
+    let (first_chunk, has_more) = writer.next_output(&share).await?;
     if !has_more {
-        return Ok(http::text(200, "application/json", next_chunk));
+        return Ok(http::text(200, "application/json", first_chunk));
     }
 
+    let first_chunk = limits::charge(&share, first_chunk);
     let (sender, body) = http::chunks(QUEUED_CHUNKS);
-    spawn(async move {
+    spawn(async move { share.run(Box::pin(writer.send_all(first_chunk, &share, sender))).await });
+
+    Ok(limits::charged_stream(body))
+}
+
+impl ListWriter {
+    async fn send_all(mut self, mut chunk: Bytes, share: &Share, sender: mpsc::Sender<Bytes>) {
+        let mut has_more = true;
         loop {
-            let send_result = tokio::time::timeout(SEND_TIMEOUT, sender.send(next_chunk.into())).await;
+            let send_result = tokio::time::timeout(SEND_TIMEOUT, sender.send(chunk)).await;
             if !has_more || !matches!(send_result, Ok(Ok(()))) {
                 return;
             }
 
-            (next_chunk, has_more) = match turns.run(writer.next_chunk()).await {
-                Ok(next) => next,
+            // Ends the user's turn.
+            tokio::task::yield_now().await;
+
+            (chunk, has_more) = match self.next_output(share).await {
+                Ok((text, has_more)) => (limits::charge(share, text), has_more),
                 Err(error) => return debug!(%error, "a list response was interrupted"),
             };
         }
-    });
+    }
 
-    Ok(http::stream("application/json", body.boxed()))
-}
+    /// Like [`ListWriter::next_chunk`], but waits for memory, and skips chunks in which nothing is selected.
+    async fn next_output(&mut self, share: &Share) -> Result<(Vec<u8>, bool), ApiError> {
+        loop {
+            share.wait_for_memory().await?;
+            let (text, has_more) = self.next_chunk().await?;
+            if !text.is_empty() || !has_more {
+                return Ok((text, has_more));
+            }
 
-impl ListWriter {
+            tokio::task::yield_now().await;
+        }
+    }
+
     /// The next chunk of the document, and whether another follows.
     async fn next_chunk(&mut self) -> Result<(Vec<u8>, bool), ApiError> {
         let mut text = Vec::with_capacity(list::CHUNK_BYTES / 16);

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use agent_cluster::client_runtime;
 use agent_cluster::clock::{self, spawn};
 use agent_cluster::cluster::Cluster;
 use agent_cluster::identity::roster;
@@ -32,6 +33,7 @@ use parking_lot::Mutex;
 use quinn::{RecvStream, SendStream};
 use raft_store::{Command, Input, NodeId, Op, Outcome, Transaction};
 use runtime::Runtime;
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{Instrument, debug, debug_span, trace};
 
@@ -75,6 +77,8 @@ async fn dispatch_all(peers: Arc<PeerServer>, mut incoming: mpsc::Receiver<Incom
                 let peers = peers.clone();
                 let span = debug_span!("peer_request", %from, kind = variant_name(&request));
                 let is_periodic = is_periodic(&request);
+                let runtime =
+                    if is_for_client(&request) { client_runtime::handle() } else { Handle::current() };
                 let handler = async move {
                     let start_time = clock::monotonic();
                     handle(peers, from, request, send, receive).await;
@@ -87,6 +91,8 @@ async fn dispatch_all(peers: Arc<PeerServer>, mut incoming: mpsc::Receiver<Incom
                         debug!(?duration, "responded");
                     }
                 };
+
+                let _on_runtime = runtime.enter();
                 spawn(handler.instrument(span));
             }
             Incoming::Join { request, supported, mut send } => {
@@ -101,6 +107,25 @@ async fn dispatch_all(peers: Arc<PeerServer>, mut incoming: mpsc::Receiver<Incom
             }
         }
     }
+}
+
+/// Whether a client of the other node can cause any number of these. That node applies the limits.
+fn is_for_client(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Logs { .. }
+            | Request::DeletedLogs { .. }
+            | Request::DeletedPods { .. }
+            | Request::Exec { .. }
+            | Request::Session { .. }
+            | Request::Dial { .. }
+            | Request::Usage { .. }
+            | Request::NodeUsage
+            | Request::Report(_)
+            | Request::Listeners { .. }
+            | Request::Changes { .. }
+            | Request::Commit(_)
+    )
 }
 
 /// Whether nodes send this request on a timer, so that it would flood the debug log.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use agent_cluster::client_limits::{Resource, Share};
 use agent_cluster::identity::credential::Credential;
 use agent_cluster::store;
 use agent_cluster::store::own_disk::OwnDiskFault;
@@ -23,7 +24,7 @@ use api::skein_v1::{Endpoint, PATH_PREFIX};
 use api::typed::Node;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Limited};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::header::{
     CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, LINK, LOCATION, WWW_AUTHENTICATE,
 };
@@ -35,7 +36,9 @@ use serde_json::{Value, json};
 use tracing::warn;
 
 use super::audit::{AuditLog, Entry};
+use super::client_connection::Protocol;
 use super::http::{self, HttpResponse};
+use super::limits::{self, Ticket};
 use super::listen::{self, Handler, ListenerOptions};
 use super::passwords::{self, BadCredentials, Permission};
 use super::path::{Query, unescape};
@@ -66,6 +69,7 @@ pub struct Registry {
 struct RegistryRequest<'a> {
     images: &'a Arc<Images>,
     user: Option<User>,
+    share: Share,
     view: View,
 }
 
@@ -129,13 +133,18 @@ pub async fn handle(
     let is_head = request.method() == Method::HEAD;
     let is_read = request.method().is_safe();
 
+    let ticket = user.as_ref().map(|user| ticket_for(user.as_ref(), &request)).unwrap_or_default();
     let result = match user {
         Ok(user) => {
             if let Some(user) = &user {
                 request_span::record_user(user);
             }
             entry.user.clone_from(&user);
-            route(&RegistryRequest { images: &registry.images, user, view }, &mut entry, request).await
+
+            let context =
+                RegistryRequest { images: &registry.images, user, share: ticket.share().clone(), view };
+            let result = ticket.run(request, |request| route(&context, &mut entry, request)).await;
+            result.unwrap_or_else(|error| Ok(limit_response(&error)))
         }
         Err(BadCredentials) => {
             entry.user = passwords::claimed_user(&view, request.headers());
@@ -170,6 +179,45 @@ pub async fn handle(
     }
 
     response.headers_mut().insert(API_VERSION_HEADER, HeaderValue::from_static("registry/2.0"));
+    ticket.attach(response)
+}
+
+fn ticket_for(user: Option<&User>, request: &Request<Incoming>) -> Ticket {
+    // Anonymous clients are told apart by their addresses.
+    let address = request.extensions().get::<listen::Connection>().and_then(|connection| connection.peer);
+    let name = match (user, address) {
+        (Some(user), _) => user.name.clone(),
+        (None, Some(address)) => format!("anonymous@{address}"),
+        (None, None) => "anonymous".into(),
+    };
+
+    let query = Query::parse(request.uri().query());
+    let operation =
+        Operation::parse(request.method(), &unescape(request.uri().path()), |name| query.get(name));
+    let resource = match operation {
+        Ok(Operation::Blob { verb: Verb::Get, .. }) => Resource::Streams,
+        _ => limits::short_request(request.method()),
+    };
+
+    // A manifest is held whole, and a blob chunk by chunk.
+    let max_held_bytes = match operation {
+        Ok(Operation::Manifest { verb: Verb::Put, .. }) => MAX_MANIFEST_BYTES,
+        Ok(Operation::BeginUpload { .. } | Operation::Append { .. } | Operation::Finish { .. }) => {
+            blobs::CHUNK_BYTES
+        }
+        _ => 0,
+    };
+    let body_bytes = request.body().size_hint().upper().unwrap_or(u64::MAX);
+
+    let mut ticket = Ticket::new(Protocol::Registry, &name, resource, request);
+    ticket.claim_body(body_bytes.min(max_held_bytes as u64));
+    ticket
+}
+
+fn limit_response(error: &ApiError) -> HttpResponse {
+    let errors = [json!({"code": "TOOMANYREQUESTS", "message": error.to_string(), "detail": null})];
+    let mut response = http::json(error.code_and_reason().0, &json!({"errors": errors}));
+    http::set_retry_after(&mut response);
     response
 }
 

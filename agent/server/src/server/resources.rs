@@ -17,6 +17,7 @@ use hyper::{Method, Request};
 use serde_json::{Value, json};
 
 use super::http::{self, Accept, HttpResponse, Reply};
+use super::limits::SMALL_RESPONSE_BYTES;
 use super::lists::{self, Form, partial_metadata};
 use super::path::{Query, Resource};
 use super::write_options::{self, WriteRequest};
@@ -169,6 +170,10 @@ async fn list_collection(objects: &Objects, resource: &Resource, accept: Accept,
 
 async fn get(objects: &Objects, resource: &Resource, name: &str, accept: Accept, query: &Query) -> Reply {
     let entry = objects.entry(target(resource, name), freshness(query)?).await?;
+    if entry.value().len() > SMALL_RESPONSE_BYTES {
+        objects.share().wait_for_memory().await?;
+    }
+
     let is_whole = resource.subresource.is_none() && !accept.table && !accept.metadata_only;
     if is_whole
         && verbatim::is_stored_form(resource.kind)

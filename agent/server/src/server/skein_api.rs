@@ -353,7 +353,7 @@ async fn dispatch(
             pod_streams::deleted::list(access, namespace, pod).await
         }
         Endpoint::DeletedPodLog(namespace, pod) => {
-            pod_streams::deleted::log(access, namespace, pod, &query).await
+            pod_streams::deleted::log(access, caller.share.clone(), namespace, pod, &query).await
         }
 
         Endpoint::ListVolumes(namespace) => docker::list_volumes(context(namespace), &query).await,

@@ -1,13 +1,14 @@
 //! Watches: streams the changes to the selected objects as events, without ever skipping one.
 //!
-//! A watch reads the local history at its client's pace. It builds a chunk only after the previous one was
-//! sent, and holds no state in between, so a slow client uses no memory. If the history is compacted past its
-//! position, the client gets a bookmark and an error, and the watch ends.
+//! A watch reads the local history at its client's pace. It builds a chunk only while its short queue and
+//! its user's memory budget have room. If the history is compacted past its position, the client gets a bookmark and
+//! an error, and the watch ends.
 
 mod pacing;
 
 use std::time::Duration;
 
+use agent_cluster::client_limits::Share;
 use agent_cluster::clock::{self, spawn};
 use agent_cluster::store::Subscription;
 use agent_cores::timing;
@@ -16,7 +17,6 @@ use agent_objects::objects::{Freshness, Objects};
 use api::errors::ApiError;
 use api::{Object, definitions, tables};
 use bytes::Bytes;
-use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use raft_store::{Change, Compacted, Entry, Revision, View};
 use serde_json::{Value, json};
@@ -24,6 +24,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 use super::http::{self, Accept, Reply};
+use super::limits;
 use super::lists::partial_metadata;
 use super::parse_include_object;
 use super::path::Query;
@@ -75,7 +76,8 @@ pub async fn handle(objects: &Objects, selection: Selection, accept: Accept, que
         requested_revision.map(Revision)
     };
     let (sender, body) = http::chunks(QUEUED_CHUNKS);
-    let out = EventSender { sender, deadline: deadline(timeout) };
+    let share = objects.share();
+    let out = EventSender { sender, share: share.clone(), deadline: deadline(timeout) };
 
     let mut subscription = objects.store.subscribe().prefix(watch.selection.prefix());
     let kind = watch.selection.model.kind;
@@ -83,17 +85,31 @@ pub async fn handle(objects: &Objects, selection: Selection, accept: Accept, que
         subscription = subscription.key(definitions::key(kind.group, kind.plural));
     }
 
-    spawn(run(subscription, watch, view.revision(), start, sends_initial_events, out));
-    Ok(http::stream("application/json", body.boxed()))
+    let work = Box::pin(run(subscription, watch, view.revision(), start, sends_initial_events, out));
+    spawn(async move { share.run_endless(work).await });
+
+    Ok(limits::charged_stream(body))
 }
 
 /// Sends events to a possibly slow client, until the watch times out.
 struct EventSender {
     sender: mpsc::Sender<Bytes>,
+    share: Share,
     deadline: Instant,
 }
 
 impl EventSender {
+    /// Waits until the user may have another chunk. A client that did not get all events by the deadline is told so.
+    async fn wait_for_memory(&self) -> Result<(), WatchEnd> {
+        tokio::select! {
+            biased;
+            result = timeout_at(self.deadline, self.share.until_memory_is_free()) => {
+                result.map_err(|_| WatchEnd::Failed(self.share.memory_refusal().into()))
+            }
+            () = self.sender.closed() => Err(WatchEnd::Disconnected),
+        }
+    }
+
     /// Waits until the client accepts the chunk; an empty one is skipped. Fails on a disconnect or at the deadline.
     async fn send(&mut self, chunk: Vec<u8>) -> Result<(), WatchEnd> {
         if chunk.is_empty() {
@@ -101,7 +117,7 @@ impl EventSender {
             return Ok(());
         }
 
-        match timeout_at(self.deadline, self.sender.send(chunk.into())).await {
+        match timeout_at(self.deadline, self.sender.send(limits::charge(&self.share, chunk))).await {
             Ok(Ok(())) => Ok(()),
             _ => Err(WatchEnd::Disconnected),
         }
@@ -166,7 +182,7 @@ enum WatchEnd {
     Disconnected,
     /// The history begins after what the client has seen.
     Compacted(Revision),
-    /// A conversion webhook failed.
+    /// A conversion webhook failed, or the user had no memory until the deadline.
     Failed(ApiError),
 }
 
@@ -201,6 +217,7 @@ impl Watch {
     ) -> Result<(), WatchEnd> {
         let mut start_key: Option<Vec<u8>> = None;
         loop {
+            out.wait_for_memory().await?;
             let view = subscription.view();
             let (additions, next_key) = self.page(&view, list_revision, start_key.as_deref())?;
             drop(view);
@@ -228,6 +245,7 @@ impl Watch {
         // Bookmarks are sent on their own schedule, even if changes never stop.
         let mut bookmark = deadline(timing::BOOKMARK_INTERVAL);
         loop {
+            out.wait_for_memory().await?;
             let view = subscription.view();
             self.refresh_keys(&view).await;
 

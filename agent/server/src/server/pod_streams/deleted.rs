@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use agent_cluster::client_limits::Share;
 use agent_cluster::cluster::Cluster;
 use agent_cluster::identity::roster::Member;
 use agent_cluster::mesh::wire::{Request, Response};
@@ -45,7 +46,7 @@ pub async fn list(access: &PodAccess, namespace: &str, name: &str) -> Reply {
 }
 
 /// `GET /skein/v1/deleted-pods/NS/NAME/log?node=&uid=&container=`, with the parameters of a pod's log.
-pub async fn log(access: &PodAccess, namespace: &str, name: &str, query: &Query) -> Reply {
+pub async fn log(access: &PodAccess, share: Share, namespace: &str, name: &str, query: &Query) -> Reply {
     let [Some(node), Some(uid), Some(container)] = ["node", "uid", "container"].map(|key| query.get(key))
     else {
         return Err(ApiError::BadRequest("the log of a deleted pod needs node, uid and container".into()));
@@ -58,7 +59,7 @@ pub async fn log(access: &PodAccess, namespace: &str, name: &str, query: &Query)
 
     let location =
         super::ContainerLocation { uid: uid.into(), container: container.into(), node: node.into() };
-    logs::stream(access, location, Source::Deleted { namespace_uid, name: name.into() }, query).await
+    logs::stream(access, share, location, Source::Deleted { namespace_uid, name: name.into() }, query).await
 }
 
 /// Uses the local state if there is no quorum.

@@ -1,5 +1,6 @@
 //! Serves container logs, selecting the requested lines.
 
+use agent_cluster::client_limits::Share;
 use agent_cluster::clock::spawn;
 use agent_cluster::mesh::Class;
 use agent_cluster::mesh::wire::{self, ExecFrame, LogRequest, LogSelection, Response, SessionMode};
@@ -21,9 +22,12 @@ use super::client::{Client, Negotiated};
 use super::sessions::{self, Session};
 use super::{ContainerLocation, choose_container, locate_pod_at, node_of, read_acceptance};
 use crate::server::http::{self, HttpResponse, Reply};
-use crate::server::local_pods;
 use crate::server::path::{Query, Resource};
 use crate::server::pod_streams::PodAccess;
+use crate::server::{limits, local_pods};
+
+/// Chunks that wait for a slow client.
+const QUEUED_CHUNKS: usize = 4;
 
 /// Whether a log is that of an existing pod or of a deleted one.
 pub enum Source {
@@ -51,7 +55,8 @@ pub async fn log(access: &PodAccess, resource: &Resource, request: Request<Incom
         .is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"));
     let negotiated =
         is_websocket.then(|| Negotiated::from_request(&request, &["binary.k8s.io"], &[])).transpose()?;
-    let response = stream(access, location, Source::Live, &query).await?;
+    let share = limits::share_of(&request);
+    let response = stream(access, share, location, Source::Live, &query).await?;
 
     Ok(match negotiated {
         Some(negotiated) => negotiated.upgrade(request, |client| send_messages(response, client)),
@@ -189,13 +194,15 @@ impl OpenLog {
 /// Streams a log from the node that has it.
 pub(super) async fn stream(
     access: &PodAccess,
+    share: Share,
     location: ContainerLocation,
     source: Source,
     query: &Query,
 ) -> Reply {
     let cluster = &access.cluster;
     let log_selection = selection(query)?;
-    let (sender, body) = http::chunks(16);
+    let (sender, body) = http::chunks(QUEUED_CHUNKS);
+    let abort = body.abort_handle();
     let mut remaining = log_selection.limit_bytes.unwrap_or(u64::MAX);
 
     if location.node == cluster.name() {
@@ -204,7 +211,10 @@ pub(super) async fn stream(
         spawn(async move {
             let sending = async {
                 while let Some(bytes) = next_lines(&mut lines, log_selection.timestamps).await {
-                    let _ = sender.send(limit_chunk(&mut remaining, bytes.into())).await;
+                    let chunk = limit_chunk(&mut remaining, bytes.into());
+                    if limits::send_chunk(&share, &sender, chunk).await.is_err() {
+                        return abort();
+                    }
                 }
             };
 
@@ -227,12 +237,14 @@ pub(super) async fn stream(
         let (_send, mut receive) = open_result.map_err(|error| ApiError::Unavailable(error.to_string()))?;
         read_acceptance(&mut receive).await?;
 
-        let abort = body.abort_handle();
         spawn(async move {
             let sending = async {
                 while let Some(chunk) = receive.read_chunk(64 << 10, true).await.transpose() {
                     let Ok(chunk) = chunk else { return abort() };
-                    let _ = sender.send(limit_chunk(&mut remaining, chunk.bytes)).await;
+                    let chunk = limit_chunk(&mut remaining, chunk.bytes);
+                    if limits::send_chunk(&share, &sender, chunk).await.is_err() {
+                        return abort();
+                    }
                 }
             };
 

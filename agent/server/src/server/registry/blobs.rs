@@ -7,6 +7,7 @@ use std::io::SeekFrom;
 use std::sync::Arc;
 use std::time::Duration;
 
+use agent_cluster::client_limits::Share;
 use agent_cluster::clock;
 use agent_disks::images::manifests::disk_fault;
 use bytes::{Bytes, BytesMut};
@@ -25,12 +26,12 @@ use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 
 use super::{DIGEST_HEADER, Outcome, Permission, RegistryRequest, empty_response, header_value};
-use crate::server::http;
+use crate::server::{http, limits};
 
 /// Idle timeout of a request body.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes that are written or read at a time. A slow client holds a few of these in memory.
-const CHUNK_BYTES: usize = 128 << 10;
+pub(super) const CHUNK_BYTES: usize = 128 << 10;
 
 /// The range that an upload has received. An empty one is `0-0`, as in Docker's registry.
 pub(super) fn set_range_header(headers: &mut HeaderMap, size: u64) {
@@ -169,9 +170,10 @@ impl RegistryRequest<'_> {
             let is_whole = length == size;
             let images_store = images.store.clone();
             let digest = *digest;
+            let share = self.share.clone();
             clock::spawn(async move {
                 let mut file = tokio::fs::File::from_std(file);
-                let send_outcome = send_all_but_last(&mut file, first, length, &sender).await;
+                let send_outcome = send_all_but_last(&mut file, first, length, &share, &sender).await;
                 match send_outcome {
                     // Without the last chunk the client retries, and gets another node's copy.
                     Some((actual_digest, _)) if is_whole && actual_digest != digest => {
@@ -235,6 +237,7 @@ async fn send_all_but_last(
     file: &mut tokio::fs::File,
     first: u64,
     length: u64,
+    share: &Share,
     sender: &tokio::sync::mpsc::Sender<Bytes>,
 ) -> Option<(Digest, Bytes)> {
     file.seek(SeekFrom::Start(first)).await.ok()?;
@@ -252,7 +255,7 @@ async fn send_all_but_last(
         hasher.update(&buffer);
         let previous = std::mem::replace(&mut held_back, buffer.freeze());
         if !previous.is_empty() {
-            sender.send(previous).await.ok()?;
+            limits::send_chunk(share, sender, previous).await.ok()?;
         }
     }
 }

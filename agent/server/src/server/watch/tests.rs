@@ -3,6 +3,7 @@
 use agent_cluster::store::subscriptions::Dispatcher;
 use api::kinds::Kind;
 use api::selector::{FieldSelector, LabelSelector};
+use http_body_util::BodyExt;
 use tokio::sync::watch;
 
 use super::*;
@@ -47,7 +48,11 @@ async fn a_watch_without_events_ends_when_its_client_goes() {
     let (_view_sender, views) = watch::channel(view.clone());
     let views = dispatcher.subscriptions(views).subscribe();
     let (sender, body) = http::chunks(QUEUED_CHUNKS);
-    let out = EventSender { sender, deadline: deadline(std::time::Duration::from_secs(3_600)) };
+    let out = EventSender {
+        sender,
+        share: Share::default(),
+        deadline: deadline(std::time::Duration::from_secs(3_600)),
+    };
     let kind = Kind::by_name("ConfigMap").unwrap();
     let watch_task = spawn(run(views, watch_all(kind), view.revision(), Some(view.revision()), false, out));
 
@@ -76,7 +81,11 @@ async fn a_list_that_the_history_overtakes_ends_without_a_bookmark() {
         let (view_sender, views) = watch::channel(before.clone());
         let views = dispatcher.subscriptions(views).subscribe();
         let (sender, body) = http::chunks(QUEUED_CHUNKS);
-        let out = EventSender { sender, deadline: deadline(std::time::Duration::from_secs(60)) };
+        let out = EventSender {
+            sender,
+            share: Share::default(),
+            deadline: deadline(std::time::Duration::from_secs(60)),
+        };
         let mut watch_future =
             std::pin::pin!(run(views, watch, before.revision(), None, sends_initial_events, out));
 

@@ -98,7 +98,9 @@ fn describe_storage(cx: Context<'_>, view: &View, claim: &Object) -> Value {
         volume["Status"] = replication_status(&replicated_volume, claim);
     }
     // Docker's local volumes have no `Status`.
-    if let Some(usage) = VolumeUsage::of(&bound_volume).filter(|_| cx.scope == Scope::Cluster) {
+    if cx.scope == Scope::Cluster
+        && let Some(usage) = VolumeUsage::of(&bound_volume)
+    {
         volume["Status"]["UsedBytes"] = json!(usage.bytes);
         if let Some(percent) = usage.percent {
             volume["Status"]["UsedPercent"] = json!(percent);

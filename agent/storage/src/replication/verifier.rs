@@ -152,8 +152,10 @@ impl Verifier<'_> {
 
     async fn save(&self, progress: &Verification) -> bool {
         let change = |record: Record| {
-            let is_primary = record.primary.node == self.cluster.name();
-            verification::with_progress(record, progress).filter(|_| is_primary)
+            if record.primary.node != self.cluster.name() {
+                return None;
+            }
+            verification::with_progress(record, progress)
         };
 
         update(self.cluster, &self.volume.volume, change).await

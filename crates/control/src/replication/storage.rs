@@ -29,7 +29,7 @@ pub fn plan(record: Option<&Record>, facts: &Facts<'_>) -> Vec<Action> {
     }
 
     let Some(record) = record.filter(|record| !record.is_ending()) else { return Vec::new() };
-    let repair = record.pending_repair().filter(|_| record.store == facts.store).map(Action::Repair);
+    let repair = if record.store == facts.store { record.pending_repair().map(Action::Repair) } else { None };
     if is_served && record.is_formatted() && (repair.is_some() || !facts.is_mounted) {
         // A promotion that was requested while the device became the primary must be settled before the first write.
         if record.pending_promotion().is_some() {

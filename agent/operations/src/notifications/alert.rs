@@ -16,6 +16,7 @@ pub enum AlertName {
     CredentialExpiring,
     CertificateExpiring,
     VolumeFull,
+    VolumeUnverified,
     RolloutFailed,
     /// Sent on request, and never stored.
     Test,

@@ -15,7 +15,7 @@ use agent_objects::objects::sealed::Cipher;
 use agent_storage::backups::settings::{HISTORY_KEY, History, SETTINGS, Settings};
 use api::annotations::ROLLED_BACK;
 use api::fitness::{self, Cause};
-use api::replication::{NodeState, Record, Status};
+use api::replication::{NodeState, Record, Status, VerificationOutcome};
 use api::skein_v1::{BackupResult, CredentialInfo};
 use api::typed::{ConditionStatus, Deployment, Node, PersistentVolume, Secret, User};
 use api::volume_usage::{NEARLY_FULL_PERCENT, VolumeUsage};
@@ -162,6 +162,7 @@ impl Sources {
         observations.extend(self.nodes.values().flat_map(observe_node));
         observations.extend(self.volumes.values().filter_map(|volume| self.observe_volume(volume)));
         observations.extend(self.volumes.values().filter_map(observe_usage));
+        observations.extend(self.volumes.values().filter_map(observe_verification));
         observations.extend(observe_backups(view, now));
         observations.extend(self.credentials.iter().filter_map(|info| observe_credential(info, now)));
 
@@ -250,6 +251,22 @@ fn observe_usage(VolumeSummary { name, claim, used_percent, .. }: &VolumeSummary
         "The replicated volume of {claim} is {percent}% full. Delete files, or run 'skein volume resize'."
     );
     Some(entry(id, reason, &summary, Observation::Problem))
+}
+
+fn observe_verification(VolumeSummary { name, claim, record, .. }: &VolumeSummary) -> Option<Entry> {
+    let id = AlertId { name: AlertName::VolumeUnverified, subject: format!("persistentvolume/{name}") };
+
+    match record.verification.as_ref()?.outcome() {
+        // A daily retry must not end the alert before its result is known.
+        None => Some((id, Observation::Undecided)),
+        Some(VerificationOutcome::Complete | VerificationOutcome::Cancelled) => None,
+        Some(VerificationOutcome::Failed(_)) => {
+            let summary = format!(
+                "The copies of the replicated volume of {claim} could not be compared. See 'skein doctor'."
+            );
+            Some(entry(id, "VerificationFailed", &summary, Observation::Problem))
+        }
+    }
 }
 
 fn summarize_secret(secret: &Object) -> Option<SecretSummary> {

@@ -257,3 +257,23 @@ fn full_volume_is_reported_until_it_has_space_again() {
         assert_eq!(fixture.state(AlertName::VolumeFull), expected);
     }
 }
+
+#[test]
+fn failed_verification_is_reported_until_another_one_ends() {
+    let mut fixture = Fixture::new();
+    let spec = json!({"csi": {"driver": PROVISIONER}, "claimRef": {"namespace": "shop", "name": "db"}});
+    fixture.bed.create("PersistentVolume", json!({"metadata": {"name": "pv"}, "spec": spec}));
+
+    let time = Timestamp::UNIX_EPOCH;
+    let mut record = control::replication::verification::started(Record::new(0, 1, "a", "b"), time, false);
+    for (outcome, expected) in [
+        (Some(VerificationOutcome::Failed("timeout".into())), "VerificationFailed"),
+        (None, "?"),
+        (Some(VerificationOutcome::Complete), ""),
+    ] {
+        let end = outcome.map(|outcome| api::replication::VerificationEnd { time, outcome });
+        record.verification.as_mut().unwrap().end = end;
+        fixture.set_record(&record);
+        assert_eq!(fixture.state(AlertName::VolumeUnverified), expected);
+    }
+}

@@ -5,7 +5,7 @@ use api::replication::{self, NodeState, Record, Status};
 use api::skein_v1::Health;
 use api::typed::{ClaimPhase, Node, PersistentVolume, PersistentVolumeClaim, StorageClass};
 use api::volume_usage::VolumeUsage;
-use api::{Object, tmpfs};
+use api::{Object, keys, tmpfs};
 use control::class::{self, Class};
 use control::directory;
 use control::health::{Health as NodeHealth, node_state};
@@ -16,6 +16,28 @@ use crate::reader::{Reader, Unreadable};
 
 const WAITS_FOR_POD: &str = "Pending until a pod uses it";
 const RECREATE: &str = "A claim's class cannot be changed: delete the claim and create it again";
+const CREATING: &str = "VolumeCreating";
+const REPAIRING: &str = "VolumeRepairing";
+const DAMAGED: &str = "VolumeDamaged";
+const STALLED: &str = "VolumeStalled";
+const FULL: &str = "VolumeFull";
+
+/// Why pods cannot use a claim's volume, whether or not they are ready. A missing second copy is no such cause.
+pub fn obstacle(reader: &Reader<'_>, namespace: &str, name: &str) -> Option<Cause> {
+    let kind = PersistentVolumeClaim::KIND;
+    let find = || {
+        let claim = reader.get(kind, namespace, name).ok()?;
+        let mut causes = examine(reader, &claim).traced(kind, &claim).into_iter();
+        causes.find(|cause| [CREATING, REPAIRING, DAMAGED, STALLED, FULL].contains(&cause.reason()))
+    };
+
+    Option::<Cause>::clone(&reader.memo(keys::object(kind, namespace, name), find))
+}
+
+/// A repair kills the containers, and keeps them from starting.
+pub fn is_repair(cause: &Cause) -> bool {
+    cause.reason() == REPAIRING
+}
 
 pub fn examine(reader: &Reader<'_>, claim: &Object) -> Finding {
     let volume_name = PersistentVolumeClaim::of(claim).spec().volume_name();
@@ -202,15 +224,17 @@ fn replication_cause(
     let status = Status::of(record, state_of).with_usage(usage);
     let (health, reason, state) = match &status {
         Status::Healthy | Status::Deleting => return None,
-        Status::Creating => (Health::Progressing, "VolumeCreating", "is being created".into()),
+        Status::Creating => (Health::Progressing, CREATING, "is being created".into()),
         Status::Syncing(percent) => {
             (Health::Progressing, "VolumeSyncing", format!("is being copied to a second node, at {percent}%"))
         }
-        Status::Repairing => (Health::Progressing, "VolumeRepairing", "is being repaired".into()),
-        Status::Damaged => (Health::Failing, "VolumeDamaged", "is damaged".into()),
-        Status::Stalled => (Health::Failing, "VolumeStalled", "is stalled".into()),
+        Status::Repairing => {
+            (Health::Progressing, REPAIRING, "is being repaired, and its pods start again afterwards".into())
+        }
+        Status::Damaged => (Health::Failing, DAMAGED, "is damaged".into()),
+        Status::Stalled => (Health::Failing, STALLED, "is stalled".into()),
         Status::Mismatched => (Health::Degraded, "VolumeCopiesDiffer", "has copies that differ".into()),
-        Status::Full => (Health::Degraded, "VolumeFull", "is full".into()),
+        Status::Full => (Health::Degraded, FULL, "is full".into()),
         Status::Degraded => (Health::Degraded, "VolumeDegraded", "has only one good copy".into()),
         Status::Waiting(node) => {
             let state = format!("waits for its copy on node {node}, which may have the newest data");
@@ -236,7 +260,12 @@ fn replication_cause(
         return Some(cause.remedy(&remedy));
     }
 
-    let cause = cause.remedy("Bring its nodes back. 'skein volume ls' shows the state of both copies");
+    let inspect = format!("'skein volume inspect {arguments}' shows the state of both copies");
+    let are_nodes_working =
+        record.replicas().iter().all(|replica| state_of(&replica.node) == NodeState::Working);
+    let advice =
+        if are_nodes_working { "Its nodes are up, and keep retrying" } else { "Bring its nodes back" };
+    let cause = cause.remedy(&format!("{advice}. {inspect}"));
     let mut nodes =
         record.replicas().into_iter().filter_map(|replica| reader.get(Node::KIND, "", &replica.node).ok());
     Some(match nodes.find_map(|node| nodes::traced_outage(reader, &node)) {

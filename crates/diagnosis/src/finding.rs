@@ -88,6 +88,10 @@ impl Cause {
         self.0.health
     }
 
+    pub fn reason(&self) -> &str {
+        &self.0.reason
+    }
+
     pub fn message(&self) -> &str {
         &self.0.message
     }

@@ -28,6 +28,7 @@ pub fn is_suspect(reader: &Reader<'_>, namespace: &str, summary: &Summary) -> bo
     let has_symptom = !pod.is_ready
         || reader.is_node_unready(&pod.node)
         || configuration::is_account_missing(reader, namespace, &pod.service_account)
+        || pod.claims.iter().any(|claim| claims::obstacle(reader, namespace, claim).is_some())
         || reader.is_within(containers::STABLE_AFTER_SECONDS, pod.last_exit);
 
     summary.is_deleting || (has_symptom && !pod.has_succeeded)
@@ -103,17 +104,25 @@ fn causes(reader: &Reader<'_>, pod: &Object) -> Vec<Cause> {
         PodPhase::Succeeded => Vec::new(),
         PodPhase::Failed => failure_causes(reader, pod),
         _ if !is_scheduled => scheduling::causes(reader, pod, claim_causes(reader, pod)),
-        _ => {
-            let mut causes = Vec::from_iter(start_failure_cause(reader, pod));
-            causes.extend(containers::causes(reader, pod));
-            if causes.is_empty() && !is_ready(pod) {
-                causes.push(unreadiness_cause(reader, pod));
-            }
-
-            causes.extend(configuration::account_cause(reader, pod));
-            causes
-        }
+        _ => scheduled_pod_causes(reader, pod),
     }
+}
+
+fn scheduled_pod_causes(reader: &Reader<'_>, pod: &Object) -> Vec<Cause> {
+    let claim_names = Pod::of(pod).spec().volumes().filter_map(|volume| claim_name(pod, volume.json()));
+    let mut causes: Vec<Cause> =
+        claim_names.filter_map(|name| claims::obstacle(reader, pod.namespace(), &name)).collect();
+
+    causes.extend(start_failure_cause(reader, pod));
+    if !causes.iter().any(claims::is_repair) {
+        causes.extend(containers::causes(reader, pod));
+    }
+    if causes.is_empty() && !is_ready(pod) {
+        causes.push(unreadiness_cause(reader, pod));
+    }
+
+    causes.extend(configuration::account_cause(reader, pod));
+    causes
 }
 
 /// The problem of the node to which a pod is assigned.
@@ -251,5 +260,7 @@ fn unreadiness_cause(reader: &Reader<'_>, pod: &Object) -> Cause {
         return Cause::forbidden(Node::KIND, "", node);
     }
 
-    Cause::progressing("Starting", "The pod is starting, and may be waiting for its image")
+    let has_claim = fields.spec().volumes().any(|volume| claim_name(pod, volume.json()).is_some());
+    let awaited = if has_claim { "its volumes or its image" } else { "its image" };
+    Cause::progressing("Starting", &format!("The pod is starting, and may be waiting for {awaited}"))
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use api::skein_v1::diagnosed_kinds;
 use api::typed::{ConditionStatus, Pod, PodPhase};
 use api::{Kind, Object};
+use control::directory::claim_name;
 use jiff::Timestamp;
 
 #[derive(Debug, Default)]
@@ -27,6 +28,7 @@ pub struct Summary {
 pub(crate) struct PodSummary {
     pub node: String,
     pub service_account: String,
+    pub claims: Vec<String>,
     pub is_ready: bool,
     pub has_ended: bool,
     pub has_succeeded: bool,
@@ -73,6 +75,7 @@ impl PodSummary {
         PodSummary {
             node: pod.spec().node_name().into(),
             service_account: pod.spec().service_account_name().into(),
+            claims: pod.spec().volumes().filter_map(|volume| claim_name(object, volume.json())).collect(),
             is_ready,
             has_ended: pod.has_ended(),
             has_succeeded: status.phase() == PodPhase::Succeeded,

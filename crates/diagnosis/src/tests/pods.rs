@@ -1,5 +1,6 @@
 //! Mistakes in pods, workloads and volumes, and failures of nodes.
 
+use api::replication::{Damage, PROVISIONER, Record, ReplicaState};
 use api::skein_v1::Health::{Degraded, Failing, Healthy, Progressing};
 use control::health::Health as NodeHealth;
 use serde_json::json;
@@ -189,6 +190,33 @@ fn pending_claim_explains_its_pod() {
 
     cluster.add("PersistentVolumeClaim/data", json!({"spec": {"volumeName": "gone"}}));
     cluster.expect_outage("MissingVolume", "gone");
+}
+
+#[test]
+fn unusable_replicated_volume_explains_its_pods() {
+    let mut cluster = Cluster::site();
+    cluster.mount_volume_on("host1");
+    cluster.set("PersistentVolume/pv", "spec.csi", json!({"driver": PROVISIONER}));
+    let store = |cluster: &mut Cluster, record: &Record| {
+        control::replication::write(cluster.object("PersistentVolume/pv"), record);
+    };
+
+    let mut record = Record::new(0, 1, "host1", "host2");
+    record.file_system_size = 1;
+    record.primary.state = ReplicaState::InSync;
+    record.secondary.state = ReplicaState::Stale;
+    store(&mut cluster, &record);
+    assert_eq!(cluster.diagnose("Deployment/web").health, Healthy, "one copy is enough to work");
+    cluster.expect("PersistentVolumeClaim/data", Degraded, "VolumeDegraded", "nodes are up");
+
+    record.primary.damage = Some(Damage::FileSystem);
+    store(&mut cluster, &record);
+    let cause = cluster.expect("Deployment/web", Degraded, "VolumeDamaged", "skein volume repair");
+    assert!(chain(&cause).ends_with("Pod/web-1 PersistentVolumeClaim/data PersistentVolume/pv"));
+
+    store(&mut cluster, &Record::new(0, 1, "host1", "host2"));
+    cluster.break_pod(waiting("ContainerCreating", ""));
+    cluster.expect("Deployment/web", Progressing, "VolumeCreating", "is being created");
 }
 
 #[test]

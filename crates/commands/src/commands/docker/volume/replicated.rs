@@ -148,7 +148,7 @@ pub(super) async fn get(
 
     find(client, namespace, &claim).await?.ok_or_else(|| {
         CommandError::NotFound(format!(
-            "no such replicated volume: {name}; list volumes with 'skein volume ls'"
+            "no such replicated volume: {name}. 'skein volume ls' must show it with the driver 'replicated', and it has no copies until a pod uses it"
         ))
     })
 }

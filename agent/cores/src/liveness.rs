@@ -48,6 +48,11 @@ pub enum Input {
         voter: NodeId,
         found: Option<ProbeResult>,
     },
+    /// A voter's result is late. From now on, it is awaited only if there is no majority without it.
+    Overdue {
+        inquiry: u64,
+        voter: NodeId,
+    },
     Tick,
 }
 
@@ -69,6 +74,8 @@ pub enum Effect {
 struct Inquiry {
     number: u64,
     pending_voters: BTreeSet<NodeId>,
+    /// Those that are, or were, late with their result.
+    overdue_voters: BTreeSet<NodeId>,
     failed_voters: BTreeSet<NodeId>,
     /// The node's kernel responded to some voter's connection.
     has_kernel_responded: bool,
@@ -133,6 +140,7 @@ impl Liveness {
             Input::Report { inquiry, voter, found } => {
                 self.handle_report(now, inquiry, voter, found, &mut effects)
             }
+            Input::Overdue { inquiry, voter } => self.handle_overdue(now, inquiry, voter, &mut effects),
             Input::Tick => self.end_pause_if_due(now, &mut effects),
         }
 
@@ -191,17 +199,35 @@ impl Liveness {
             None => {}
         }
 
-        // Wait until every voter has reported.
-        if !inquiry.pending_voters.iter().all(|waiting| *waiting == node) {
+        self.conclude_if_complete(now, node, effects);
+    }
+
+    fn handle_overdue(&mut self, now: u64, number: u64, voter: NodeId, effects: &mut Vec<Effect>) {
+        if let Some((node, inquiry)) = self.inquiries.iter_mut().find(|(_, inquiry)| inquiry.number == number)
+        {
+            let node = *node;
+            inquiry.overdue_voters.insert(voter);
+            self.conclude_if_complete(now, node, effects);
+        }
+    }
+
+    fn conclude_if_complete(&mut self, now: u64, node: NodeId, effects: &mut Vec<Effect>) {
+        let inquiry = &self.inquiries[&node];
+        let is_majority = |count: usize| count * 2 > self.voters.len();
+        let has_majority = is_majority(inquiry.failed_voters.len());
+        let can_get_majority = is_majority(inquiry.failed_voters.len() + inquiry.pending_voters.len());
+
+        // Any voter that is on time may still veto. Asking a slow one again would only make it late again.
+        let awaits_punctual_voter = !inquiry.pending_voters.is_subset(&inquiry.overdue_voters);
+        if awaits_punctual_voter || (!has_majority && can_get_majority) {
             return;
         }
 
-        let failed_probes = inquiry.failed_voters.len();
+        // The first results may be many seconds old.
+        let is_outdated = !inquiry.overdue_voters.is_empty() && !self.suspects.contains(&node);
         let has_kernel_responded = inquiry.has_kernel_responded;
         self.inquiries.remove(&node);
-
-        // A verdict needs a majority of the voters.
-        if failed_probes * 2 <= self.voters.len() {
+        if !has_majority || is_outdated {
             return;
         }
 
@@ -308,6 +334,7 @@ impl Liveness {
                 Inquiry {
                     number,
                     pending_voters: waiting,
+                    overdue_voters: BTreeSet::new(),
                     failed_voters: BTreeSet::new(),
                     has_kernel_responded: false,
                 },
@@ -453,6 +480,37 @@ mod tests {
         let inquiry = suspect(&mut core, 10, 3);
         assert_eq!(report(&mut core, 900, inquiry, 1, Some(ProbeResult::Nothing)), []);
         assert_eq!(report(&mut core, 901, inquiry, 2, Some(ProbeResult::Nothing)), [Effect::Dead(NodeId(3))]);
+    }
+
+    fn overdue(core: &mut Liveness, now: u64, inquiry: u64, voter: u64) -> Vec<Effect> {
+        core.handle(now, Input::Overdue { inquiry, voter: NodeId(voter) })
+    }
+
+    #[test]
+    fn a_slow_voter_is_awaited_if_the_majority_needs_it() {
+        for is_still_suspected in [true, false] {
+            let mut core = cluster(3, 3);
+            let inquiry = suspect(&mut core, 10, 3);
+            report(&mut core, 900, inquiry, 1, Some(ProbeResult::Nothing));
+            assert_eq!(overdue(&mut core, 2_010, inquiry, 2), [], "it is not asked again");
+
+            if !is_still_suspected {
+                core.handle(3_000, Input::Suspects(BTreeSet::new()));
+            }
+            let effects = report(&mut core, 5_000, inquiry, 2, Some(ProbeResult::Nothing));
+            assert_eq!(effects == [Effect::Dead(NodeId(3))], is_still_suspected);
+        }
+    }
+
+    #[test]
+    fn a_slow_voter_does_not_delay_a_majority() {
+        let mut core = cluster(5, 5);
+        let inquiry = suspect(&mut core, 10, 5);
+        for voter in 1..=3 {
+            assert_eq!(report(&mut core, 900, inquiry, voter, Some(ProbeResult::Nothing)), []);
+        }
+
+        assert_eq!(overdue(&mut core, 2_010, inquiry, 4), DEAD);
     }
 
     #[test]

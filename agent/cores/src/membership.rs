@@ -3,6 +3,8 @@
 //! The result is the set of nodes that this node suspects, which is only a local hint.
 //! [`crate::liveness`] declares nodes dead.
 
+mod local_health;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
@@ -17,6 +19,7 @@ use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 
 use crate::timing;
+use local_health::LocalHealth;
 
 /// A member's gossip identity: its Raft ID and boot number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +52,8 @@ pub struct Timer(TimerKind);
 #[derive(Debug, PartialEq)]
 enum TimerKind {
     Foca(foca::Timer<Gossiper>),
+    /// It ends a wait for a response, and was late. It is not postponed again.
+    Postponed(foca::Timer<Gossiper>),
     /// Send a probe again.
     Repeat {
         to: NodeId,
@@ -58,7 +63,10 @@ enum TimerKind {
 
 pub enum Input {
     Datagram(Vec<u8>),
+    /// A timer that is on time.
     Timer(Timer),
+    /// A timer, and how long after its expiry the driver handles it.
+    DelayedTimer(Timer, Duration),
     /// The member list, from which gossip learns of new members. Must be repeated every second.
     Members(Vec<u64>),
     /// Another member's full gossip state.
@@ -85,6 +93,7 @@ pub struct Membership {
     foca: Foca<Gossiper, PostcardCodec, StdRng, NoCustomBroadcast>,
     me: u64,
     timeout_factor: u32,
+    local_health: LocalHealth,
     suspects: BTreeSet<NodeId>,
     /// The listed members that gossip has not met yet, and the number of announcements sent to each. They may
     /// have died before this boot or before their first message, which gossip alone would never notice.
@@ -101,6 +110,7 @@ impl Membership {
             foca,
             me: me.0,
             timeout_factor: 1,
+            local_health: LocalHealth::new(),
             suspects: BTreeSet::new(),
             unanswered_announcements: BTreeMap::new(),
         }
@@ -121,20 +131,21 @@ impl Membership {
         self.timeout_factor = factor;
     }
 
+    /// How many times slower this node is to suspect others, because its own timers run late.
+    pub fn slowdown(&self) -> u32 {
+        self.local_health.multiplier()
+    }
+
     /// Handles one input. Malformed packets are ignored.
     pub fn handle(&mut self, input: Input) -> Vec<Effect> {
         let mut runtime = AccumulatingRuntime::new();
-        let is_probe =
-            matches!(input, Input::Timer(Timer(TimerKind::Foca(foca::Timer::ProbeRandomMember(_)))));
 
         match input {
             Input::Datagram(bytes) => {
                 let _ = self.foca.handle_data(&bytes, &mut runtime);
             }
-            Input::Timer(Timer(TimerKind::Repeat { to, bytes })) => return vec![Effect::Send { to, bytes }],
-            Input::Timer(Timer(TimerKind::Foca(timer))) => {
-                let _ = self.foca.handle_timer(timer, &mut runtime);
-            }
+            Input::Timer(timer) => return self.handle_timer(timer, Duration::ZERO),
+            Input::DelayedTimer(timer, delay) => return self.handle_timer(timer, delay),
             Input::Members(ids) => self.announce_to_members(&ids, &mut runtime),
             Input::Exchange(bytes) => {
                 let peer_state: Vec<Known<Gossiper>> = serde_json::from_slice(&bytes).unwrap_or_default();
@@ -142,6 +153,32 @@ impl Membership {
             }
         }
 
+        self.drain_effects(runtime, false)
+    }
+
+    fn handle_timer(&mut self, Timer(kind): Timer, delay: Duration) -> Vec<Effect> {
+        let is_late = local_health::is_late(delay, self.timeout_factor);
+        if is_late {
+            self.local_health.record_late_timer();
+        }
+
+        let timer = match kind {
+            TimerKind::Repeat { to, bytes } => return vec![Effect::Send { to, bytes }],
+            // The response may be among the packets that this node has not read, or its request may have left only now.
+            TimerKind::Foca(timer) if is_late && ends_wait(&timer) => {
+                let after = timing::GOSSIP_PROBE_RTT * self.timeout_factor;
+                return vec![Effect::Wake { after, timer: Timer(TimerKind::Postponed(timer)) }];
+            }
+            TimerKind::Foca(timer) | TimerKind::Postponed(timer) => timer,
+        };
+
+        let is_probe = matches!(timer, foca::Timer::ProbeRandomMember(_));
+        if is_probe {
+            self.local_health.begin_probe();
+        }
+
+        let mut runtime = AccumulatingRuntime::new();
+        let _ = self.foca.handle_timer(timer, &mut runtime);
         self.drain_effects(runtime, is_probe)
     }
 
@@ -191,8 +228,10 @@ impl Membership {
         }
 
         while let Some((after, timer)) = runtime.to_schedule() {
+            let is_detection = ends_wait(&timer) || matches!(timer, foca::Timer::SendIndirectProbe { .. });
+            let slowdown = if is_detection { self.slowdown() } else { 1 };
             effects.push(Effect::Wake {
-                after: after * self.timeout_factor,
+                after: after * self.timeout_factor * slowdown,
                 timer: Timer(TimerKind::Foca(timer)),
             });
         }
@@ -216,6 +255,11 @@ impl Membership {
 
         effects
     }
+}
+
+/// Whether the timer makes a silent member suspected, or a suspected one down.
+fn ends_wait(timer: &foca::Timer<Gossiper>) -> bool {
+    matches!(timer, foca::Timer::ProbeRandomMember(_) | foca::Timer::ChangeSuspectToDown { .. })
 }
 
 fn config() -> Config {

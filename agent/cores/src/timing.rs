@@ -47,6 +47,10 @@ pub const GOSSIP_PROBE_RTT: Duration = ms(100);
 pub const GOSSIP_PROBE_COPIES: u32 = 4;
 /// How long a suspected node has to refute the suspicion before gossip marks it down.
 pub const GOSSIP_SUSPECT_TO_DOWN: Duration = ms(2_000);
+/// A gossip timer that is handled this late shows that the node itself is slow.
+pub const GOSSIP_LATE_TIMER: Duration = ms(50);
+/// The most by which such a node multiplies its probe interval and timeouts.
+pub const GOSSIP_MAX_SLOWDOWN: u32 = 8;
 /// Interval at which gossip reads the member list and announces itself to nodes that it has not met.
 pub const GOSSIP_MEMBERS_INTERVAL: Duration = ms(1_000);
 /// Number of unanswered announcements after which a node that gossip has never met is suspected.
@@ -62,6 +66,9 @@ pub fn gossip_exchange_interval(nodes: usize) -> Duration {
 pub const DEATH_PROBE_INTERVAL: Duration = ms(100);
 /// How long direct probes must go unanswered before a node is declared dead.
 pub const DEATH_SILENCE: Stretched = Stretched(ms(800));
+/// How long the leader waits for a probe's result that it needs for a majority. A starved voter's pings take much longer than
+/// [`DEATH_SILENCE`], because each of them waits for the CPU.
+pub const DEATH_REPORT_TIMEOUT: Stretched = Stretched(ms(20_000));
 /// Interval at which the leader judges the nodes' fitness. Its timeouts are in `members/fitness/verdict.rs`.
 pub const FITNESS_ROUND: Duration = ms(1_000);
 /// Timeout for a node to report how much of the log it has applied.

@@ -14,6 +14,8 @@ struct World {
     loss_percent: u64,
     packets: u64,
     suspicions: usize,
+    /// The first member runs only at multiples of this, and then handles its timers before its packets.
+    stall_ms: u64,
 }
 
 impl World {
@@ -27,6 +29,7 @@ impl World {
             loss_percent: 0,
             packets: 0,
             suspicions: 0,
+            stall_ms: 1,
         };
 
         let ids: Vec<u64> = (1..=count as u64).collect();
@@ -58,11 +61,17 @@ impl World {
 
     fn run_until(&mut self, end: u64) {
         loop {
-            let next = (0..self.queue.len()).min_by_key(|at| self.queue[*at].0);
+            let next = (0..self.queue.len()).min_by_key(|at| self.turn_of(*at));
             match next {
-                Some(at) if self.queue[at].0 <= end => {
-                    let (time, to, input) = self.queue.remove(at);
-                    self.now = time;
+                Some(at) if self.turn_of(at).0 <= end => {
+                    self.now = self.turn_of(at).0;
+                    let (due, to, input) = self.queue.remove(at);
+                    let input = match input {
+                        Input::Timer(timer) => {
+                            Input::DelayedTimer(timer, Duration::from_millis(self.now - due))
+                        }
+                        input => input,
+                    };
                     self.deliver(to, input);
                 }
                 _ => break,
@@ -70,6 +79,20 @@ impl World {
         }
 
         self.now = end;
+    }
+
+    /// When a queued input is handled, and its rank at that time.
+    fn turn_of(&self, at: usize) -> (u64, bool, u64) {
+        let (due, to, input) = &self.queue[at];
+        if *to != 0 || self.stall_ms == 1 {
+            return (*due, false, *due);
+        }
+
+        (due.next_multiple_of(self.stall_ms), matches!(input, Input::Datagram(_)), *due)
+    }
+
+    fn slowdown(&self, at: usize) -> u32 {
+        self.cores[at].as_ref().unwrap().slowdown()
     }
 
     fn suspects(&self, at: usize) -> Vec<u64> {
@@ -208,4 +231,36 @@ fn the_timeout_factor_prevents_suspicions_on_slow_links_that_lose_packets() {
 
     assert!(suspicions_in_an_hour(1) > 100);
     assert_eq!(suspicions_in_an_hour(4), 0);
+}
+
+#[test]
+fn a_starved_member_suspects_only_the_dead() {
+    let mut world = World::new(3);
+    world.run_until(3_000);
+    world.stall_ms = 700;
+
+    for step in 5..100 {
+        world.run_until(step * 700);
+        assert_eq!(world.suspects(0), Vec::<u64>::new(), "after {step} stalls");
+    }
+    assert_eq!(world.slowdown(0), timing::GOSSIP_MAX_SLOWDOWN);
+    assert_eq!(world.slowdown(1), 1, "a slow peer does not slow down the others");
+
+    world.cores[1] = None;
+    world.cores[2] = None;
+    world.run_until(world.now + 15_000);
+    assert_eq!(world.suspects(0), [2, 3]);
+}
+
+#[test]
+fn the_timeouts_return_to_normal_once_timers_are_on_time() {
+    let mut world = World::new(3);
+    world.run_until(3_000);
+    world.stall_ms = 200;
+    world.run_until(30_000);
+    assert!(world.slowdown(0) > 1);
+
+    world.stall_ms = 1;
+    world.run_until(45_000);
+    assert_eq!(world.slowdown(0), 1);
 }

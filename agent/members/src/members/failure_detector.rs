@@ -4,6 +4,7 @@
 //! Decisions are written with the leader's epoch, so those of a deposed leader are rejected.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -193,7 +194,15 @@ fn spawn_probe(
     reports: mpsc::UnboundedSender<liveness::Input>,
 ) {
     spawn(async move {
-        let found = probe(&cluster, &pings, voter, node).await;
+        let mut result = pin!(probe(&cluster, &pings, voter, node));
+        let found = match tokio::time::timeout(timing::MESH_REQUEST_TIMEOUT.get(), &mut result).await {
+            Ok(found) => found,
+            Err(_) => {
+                let _ = reports.send(liveness::Input::Overdue { inquiry, voter });
+                result.await
+            }
+        };
+
         if found == Some(ProbeResult::Agent) {
             let name = |id| cluster.roster.get(id).map(|member| member.name).unwrap_or_default();
             info!(node = %name(node), voter = %name(voter), "a voter reached the suspected node: it is not dead");
@@ -215,7 +224,7 @@ async fn probe(cluster: &Cluster, pings: &Pings, voter: NodeId, node: NodeId) ->
 
     let request =
         if probes_kernels { Request::Find { node: node.0 } } else { Request::Probe { node: node.0 } };
-    match cluster.mesh.request(voter, request).await {
+    match cluster.mesh.request_with_timeout(voter, request, timing::DEATH_REPORT_TIMEOUT.get()).await {
         Ok(Response::ProbeResult(found)) => Some(found),
         Ok(Response::Reached(reached)) => Some(alive_or_dead(reached)),
         _ => None,

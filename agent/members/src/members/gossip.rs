@@ -2,13 +2,13 @@
 //! Runs on the mesh thread.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use agent_cluster::clock::spawn;
+use agent_cluster::clock::{self, spawn};
 use agent_cluster::identity::roster::Roster;
+use agent_cluster::mesh::Mesh;
 use agent_cluster::mesh::wire::{Datagram, Request, Response};
-use agent_cluster::mesh::{Mesh, Timer};
-use agent_cores::membership::{Effect, Input, Membership};
+use agent_cores::membership::{Effect, Input, Membership, Timer};
 use agent_cores::timing;
 use raft_store::NodeId;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -16,6 +16,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 /// A request to the driver.
 pub enum GossipRequest {
     Input(Input),
+    /// A timer of the core, and when it expired.
+    Timer(Timer, Instant),
     /// Returns the full gossip state, to send to another member.
     State(oneshot::Sender<Vec<u8>>),
 }
@@ -43,6 +45,9 @@ pub fn start(
             let input = tokio::select! {
                 request = receiver.recv() => match request {
                     Some(GossipRequest::Input(input)) => input,
+                    Some(GossipRequest::Timer(timer, expiry)) => {
+                        Input::DelayedTimer(timer, clock::monotonic().saturating_duration_since(expiry))
+                    }
                     Some(GossipRequest::State(reply)) => {
                         let _ = reply.send(core.state());
                         continue;
@@ -62,13 +67,19 @@ pub fn start(
 
             core.set_timeout_factor(timing::factor());
 
-            for effect in core.handle(input) {
+            let previous_slowdown = core.slowdown();
+            let effects = core.handle(input);
+            if core.slowdown() != previous_slowdown {
+                tracing::debug!(slowdown = core.slowdown(), "adjusting the gossip timeouts to this node's own delays");
+            }
+
+            for effect in effects {
                 match effect {
                     Effect::Send { to, bytes } if suspects.borrow().contains(&to) => {
                         mesh.send_to_suspect(to, &Datagram::Gossip(bytes))
                     }
                     Effect::Send { to, bytes } => mesh.send_datagram(to, &Datagram::Gossip(bytes)),
-                    Effect::Wake { after, timer } => schedule_timer(mesh.timers().after(after), feedback.clone(), timer),
+                    Effect::Wake { after, timer } => schedule_timer(&mesh, after, feedback.clone(), timer),
                     Effect::Suspects(set) => {
                         tracing::info!(suspects = ?set.iter().map(ToString::to_string).collect::<Vec<_>>(), "the set of suspected nodes changed");
                         suspects.send_replace(set);
@@ -82,13 +93,17 @@ pub fn start(
 }
 
 fn schedule_timer(
-    due: Timer,
+    mesh: &Mesh,
+    after: Duration,
     feedback: mpsc::UnboundedSender<GossipRequest>,
-    timer: agent_cores::membership::Timer,
+    timer: Timer,
 ) {
+    let expiry = clock::monotonic() + after;
+    let due = mesh.timers().at(expiry);
+
     spawn(async move {
         due.await;
-        let _ = feedback.send(GossipRequest::Input(Input::Timer(timer)));
+        let _ = feedback.send(GossipRequest::Timer(timer, expiry));
     });
 }
 
@@ -105,7 +120,7 @@ fn exchange_state(
         return;
     }
 
-    let to = peers[(agent_cluster::clock::random_u64() % peers.len() as u64) as usize];
+    let to = peers[(clock::random_u64() % peers.len() as u64) as usize];
     let mesh = mesh.clone();
     let feedback = feedback.clone();
     let state = core.state();

@@ -3,19 +3,19 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo check test lint fmt docs bench bench-store perf release package box sim sim-long sim-planted sim-speed chaos chaos-store fuzz fuzz-guided leaks soak vm vm-replicated clients parity parity-docker console-test
+.PHONY: help demo check test lint fmt docs bench bench-store perf release package box sim sim-cluster sim-long sim-planted sim-speed chaos chaos-store fuzz fuzz-guided leaks soak vm vm-replicated clients parity parity-docker console-test
 
 # Handed to demo, chaos, bench, check and test: make demo ARGS=--once, make test ARGS='-E "package(api)"'
 ARGS ?=
 # Handed to check.
 CRATE ?=
-# Handed to sim. (SECONDS itself is bash's.)
+# Handed to sim and sim-cluster. (SECONDS itself is bash's.)
 SEEDS ?= 100
 FROM ?= 1000
 SECONDS_EACH ?= 60
 # Handed to sim-long and soak: real ones.
 HOURS ?=
-# Handed to chaos, which also takes SEED.
+# Handed to chaos, which also takes SEED. NODES is also handed to sim-cluster.
 MINUTES ?= 5
 NODES ?=
 # Handed to chaos-store, fuzz and fuzz-guided.
@@ -102,9 +102,13 @@ bench-store: ## Benchmark the store against Debian's etcd with the same disk, sy
 	@$(SETUP_CLUSTER) bench
 	$(BENCH) store $(ARGS)
 
-sim: ## Run the deterministic cluster simulator: SEEDS=100 FROM=1000 SECONDS_EACH=60 (simulated seconds)
+sim: ## Run the deterministic Raft simulator: SEEDS=100 FROM=1000 SECONDS_EACH=60 (simulated seconds)
 	@scripts/setup.sh
 	@SKEIN_SIM_SEEDS=$(SEEDS) SKEIN_SIM_FROM=$(FROM) SKEIN_SIM_SECONDS=$(SECONDS_EACH) $(SIM) as_many_seeds
+
+sim-cluster: ## Run the deterministic simulator of the whole cluster: SEEDS=100 FROM=1000 NODES=5 (SKEIN_SIM_LOG=1 prints every fault and write)
+	@scripts/setup.sh
+	@SKEIN_SIM_SEEDS=$(SEEDS) SKEIN_SIM_FROM=$(FROM) SKEIN_SIM_NODES=$(or $(NODES),5) scripts/cargo-test.sh --profile sim -p agent-cores --test simulator -- --ignored --nocapture as_many_seeds
 
 sim-long: ## Run the simulator with new seeds until one fails or the time is up: HOURS=1
 	@scripts/setup.sh

@@ -66,6 +66,10 @@ stage chaos-overload 25 package "The same with slow CPUs, beside a client that f
     'make chaos PROFILE=dist MINUTES=20 SEED=$seed ARGS="--slow-cpu --greedy-client"'
 stage soak 17 package "No resource without a retention period grows under steady churn" 'make soak PROFILE=dist HOURS=0.25'
 stage seeds 10 "" "New seeds of the Raft simulator" 'make sim SEEDS=1500 FROM=$seed'
+stage seeds-cluster 70 "" "New seeds of the cluster simulator, and its planted bugs in random runs" '
+    make sim-cluster SEEDS=2000 FROM=$seed
+    scripts/cargo-test.sh --profile sim -p agent-cores --test simulator -- --ignored random_runs_find_every_bug'
+stage seeds-cluster-large 60 "" "The cluster simulator with 250 nodes" 'make sim-cluster NODES=250 SEEDS=3 FROM=$seed'
 stage seeds-replicated 10 "" "More seeds of the simulation of replicated volumes" \
     'SKEIN_SIM_SEEDS=30000 scripts/cargo-test.sh --profile sim -p control --lib replication::simulation'
 

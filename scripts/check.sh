@@ -12,7 +12,7 @@ cd "$checkout"
 step() { echo "check: $* [$SECONDS s]"; }
 
 # Integration tests that need no root.
-ROOTLESS_TESTS=(sim tidy)
+ROOTLESS_TESTS=(sim simulator tidy)
 
 select_workspace() {
     format_scope=(--all)

@@ -74,3 +74,14 @@ fn starved_cluster_still_replaces_the_pods_of_a_dead_node() {
     let took_ms = failover_ms(&mut run, NodeId(5));
     assert!(took_ms < 30_000, "{took_ms} ms");
 }
+
+/// Only about every second random run gets this far.
+#[test]
+fn fenced_pod_is_frozen_and_replaced_during_a_long_partition() {
+    let mut run = Run::form(1, 3, None).unwrap();
+    run.inject(Fault::Partition([NodeId(3)].into()), 600_000);
+    run.advance(20_000).unwrap();
+    run.heal_and_converge(60_000).unwrap();
+
+    assert_eq!(run.world.history.borrow().counts.frozen_pods_replaced, 1);
+}

@@ -42,7 +42,7 @@ fn run_seeds(seeds: Range<u64>, nodes: usize) -> Counts {
 fn five_nodes_pass_every_check() {
     let counts = run_seeds(0..4, 5);
 
-    assert!(counts.elections > 0 && counts.deaths > 0 && counts.frozen_pods_replaced > 0, "{counts:?}");
+    assert!(counts.elections > 0 && counts.deaths > 0, "{counts:?}");
 }
 
 #[test]

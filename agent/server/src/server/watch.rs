@@ -99,7 +99,7 @@ struct EventSender {
 }
 
 impl EventSender {
-    /// Waits until the user may have another chunk. A client that did not get all events by the deadline is told so.
+    /// Waits until the user may have another chunk. A client that did not get all events by the deadline gets an error.
     async fn wait_for_memory(&self) -> Result<(), WatchEnd> {
         tokio::select! {
             biased;

@@ -12,7 +12,7 @@ import { capitalize } from "./model/format";
 import { ApplyPage } from "./pages/Apply";
 import { BackupPage, BackupsPage } from "./pages/Backups";
 import { ConfigMapPage, ConfigMapsPage } from "./pages/ConfigMaps";
-import { CustomPage, DefinitionsPage } from "./pages/Custom";
+import { CustomPage, DefinitionsPage } from "./pages/Kinds";
 import { EventsPage } from "./pages/Events";
 import { FailoverPage } from "./pages/Failover";
 import { HistoryPage } from "./pages/History";

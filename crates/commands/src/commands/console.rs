@@ -1,8 +1,8 @@
 //! `skein console`: serves the web console on a loopback port, and forwards its requests with the caller's rights.
 //!
-//! Drain and apply call the commands' own code and capture its output. A second implementation in the browser
-//! would drift, and stop when its tab is closed. A child process would read the kubeconfig again, and could
-//! reach another cluster.
+//! Drain, apply and the removal of a stack call the commands' own code and capture its output. A second
+//! implementation in the browser would drift, and stop when its tab is closed. A child process would read the
+//! kubeconfig again, and could reach another cluster.
 
 mod assets;
 mod drains;
@@ -10,6 +10,7 @@ mod guard;
 mod manifests;
 mod routes;
 mod server;
+mod stacks;
 mod stream;
 
 use std::io::{IsTerminal, Write};

@@ -1,7 +1,10 @@
 //! The API routes that the console forwards, which are only those that its pages use, and its own routes.
 //!
 //! A proxied pod's content must never be served from the console's origin, and a session must not be able to
-//! fetch credentials that outlive it.
+//! issue the cluster's credentials, or read the hashes of its users' passwords.
+
+use api::Kind;
+use api::typed::User;
 
 use super::manifests::Mode;
 use crate::commands::kubernetes::discovery;
@@ -16,65 +19,52 @@ pub enum Transport {
     Terminal,
 }
 
-/// What the console does itself. The fields are a namespace or a node.
+/// What the console does itself. The unnamed fields are a namespace or a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation<'a> {
     Manifests(Mode, &'a str),
+    RemoveStack { namespace: &'a str, name: &'a str },
     ListDrains,
     StartDrain(&'a str),
     StopDrain(&'a str),
 }
 
-/// Collections that are listed and watched, in one namespace or in all.
-const COLLECTIONS: &[(&str, &str)] = &[
-    ("/api/v1", "configmaps|events|namespaces|nodes|persistentvolumeclaims|persistentvolumes|pods|services"),
-    ("/apis/apiextensions.k8s.io/v1", "customresourcedefinitions"),
-    ("/apis/apps/v1", "controllerrevisions|daemonsets|deployments|replicasets|statefulsets"),
-    ("/apis/autoscaling/v2", "horizontalpodautoscalers"),
-    ("/apis/batch/v1", "cronjobs|jobs"),
-    ("/apis/discovery.k8s.io/v1", "endpointslices"),
-    ("/apis/networking.k8s.io/v1", "ingresses"),
-    ("/apis/skein.dev/v1", "addresspools|images|networks"),
-];
+/// What the path of a resource names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Subject {
+    Collection,
+    Object,
+}
 
-/// Methods and paths. `*` is a name, and `|` separates alternatives. `WEBSOCKET` stands for an upgraded GET.
+/// Methods and paths, besides those of collections and objects. `*` is a plain name, `NAME` is that of any object,
+/// and `|` separates alternatives. `WEBSOCKET` stands for an upgraded GET.
 const ROUTES: &[(&str, &str, Transport)] = &[
-    ("GET", "/apis|version", Transport::Request),
-    ("GET", "/skein/v1/cluster|history|failover|problems|backup-status", Transport::Request),
+    ("GET", "/api|apis|version", Transport::Request),
+    ("GET", "/skein/v1/cluster|history|failover|problems|backup-status|notifications", Transport::Request),
     ("GET", "/skein/v1/problems|backup-sets/*", Transport::Request),
-    ("GET", "/skein/v1/diagnosis/nodes/*", Transport::Request),
-    ("GET", "/skein/v1/diagnosis/*/*/*", Transport::Request),
+    ("GET", "/skein/v1/diagnosis/*/NAME", Transport::Request),
+    ("GET", "/skein/v1/diagnosis/*/*/NAME", Transport::Request),
     ("GET|POST", "/skein/v1/backup-sets", Transport::Request),
     ("GET", "/skein/v1/nodes/*/usage|recent-usage", Transport::Request),
     ("GET", "/skein/v1/containers/*/*/usage|recent-usage", Transport::Request),
     ("POST", "/skein/v1/containers/*/*/start|stop", Transport::Request),
-    ("GET", "/apis/metrics.k8s.io/v1beta1/nodes|pods", Transport::Request),
-    ("GET", "/apis/metrics.k8s.io/v1beta1/namespaces/*/pods", Transport::Request),
-    ("PATCH", "/api/v1/nodes/*", Transport::Request),
-    ("PATCH|PUT", "/api/v1/namespaces/*/configmaps/*", Transport::Request),
     ("POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", Transport::Request),
     (
         "POST",
         "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews|selfsubjectrulesreviews",
         Transport::Request,
     ),
-    ("PATCH|PUT", "/apis/apps/v1/namespaces/*/daemonsets|deployments|statefulsets/*", Transport::Request),
     ("PATCH", "/apis/apps/v1/namespaces/*/deployments|statefulsets/*/scale", Transport::Request),
-    ("PUT", "/apis/batch/v1/namespaces/*/cronjobs|jobs/*", Transport::Request),
-    ("DELETE", "/api/v1/namespaces/*/pods/*", Transport::Request),
     ("WEBSOCKET", "/api/v1/namespaces/*/pods/*/log", Transport::Stream),
     ("WEBSOCKET", "/skein/v1/exec/*/*", Transport::Terminal),
 ];
 
 /// How to forward a request, if at all. `path` is as the browser sent it, and must be forwarded unchanged.
 pub fn find(method: &str, path: &str) -> Option<Transport> {
-    let is_collection = COLLECTIONS.iter().any(|(prefix, plurals)| {
-        matches(&format!("{prefix}/{plurals}"), path)
-            || matches(&format!("{prefix}/namespaces/*/{plurals}"), path)
-    }) || is_custom_collection(path);
-    match method {
-        "GET" if is_collection => Some(Transport::Request),
-        "WEBSOCKET" if is_collection => Some(Transport::Stream),
+    match (method, subject_of(path)) {
+        ("GET", Some(Subject::Collection)) => Some(Transport::Request),
+        ("WEBSOCKET", Some(Subject::Collection)) => Some(Transport::Stream),
+        ("PUT" | "PATCH" | "DELETE", Some(Subject::Object)) => Some(Transport::Request),
         _ => {
             let mut routes = ROUTES.iter();
             routes
@@ -93,6 +83,7 @@ pub fn operation<'a>(method: &str, path: &'a str) -> Option<Operation<'a>> {
     match (method, parts.as_slice()) {
         ("POST", &["dry-run", namespace]) => Some(Operation::Manifests(Mode::DryRun, namespace)),
         ("POST", &["apply", namespace]) => Some(Operation::Manifests(Mode::Apply, namespace)),
+        ("DELETE", &["stacks", namespace, name]) => Some(Operation::RemoveStack { namespace, name }),
         ("GET", &["drains"]) => Some(Operation::ListDrains),
         ("POST", &["drains", node]) => Some(Operation::StartDrain(node)),
         ("DELETE", &["drains", node]) => Some(Operation::StopDrain(node)),
@@ -100,17 +91,36 @@ pub fn operation<'a>(method: &str, path: &'a str) -> Option<Operation<'a>> {
     }
 }
 
-fn is_custom_collection(path: &str) -> bool {
-    // The parts are "", "apis", the group, and last the plural.
+/// `None` for a subresource, and for a kind that is not forwarded.
+fn subject_of(path: &str) -> Option<Subject> {
     let parts: Vec<&str> = path.split('/').collect();
-    (matches("/apis/*/*/*", path) || matches("/apis/*/*/namespaces/*/*", path))
-        && api::definitions::may_define(parts[2], parts[parts.len() - 1])
+    let (group, version, in_group) = match parts.as_slice() {
+        ["", "api", version, rest @ ..] => ("", *version, rest),
+        ["", "apis", group, version, rest @ ..] if is_name(group) => (*group, *version, rest),
+        _ => return None,
+    };
+
+    let in_scope = match in_group {
+        ["namespaces", namespace, rest @ ..] if is_name(namespace) && !rest.is_empty() => rest,
+        _ => in_group,
+    };
+    let (plural, subject) = match in_scope {
+        [plural] => (*plural, Subject::Collection),
+        [plural, name] if is_object_name(name) => (*plural, Subject::Object),
+        _ => return None,
+    };
+
+    let is_forwarded = match Kind::by_path(group, version, plural) {
+        Some(kind) => kind.id() != User::ID,
+        None => is_name(version) && is_name(plural) && api::definitions::may_define(group, plural),
+    };
+    is_forwarded.then_some(subject)
 }
 
 /// The format to request. A WebSocket cannot set headers, so a page asks for a table by its `includeObject` parameter.
 pub fn accept(target: &str) -> &'static str {
     match target.split_once('?') {
-        None if target == discovery::PATH => discovery::ACCEPT,
+        None if target == discovery::PATH || target == "/api" => discovery::ACCEPT,
         Some((_, query)) if query.split('&').any(|pair| pair.starts_with("includeObject=")) => {
             "application/json;as=Table;v=v1;g=meta.k8s.io"
         }
@@ -122,8 +132,10 @@ fn matches(pattern: &str, path: &str) -> bool {
     let pattern = pattern.split('/');
     let path = path.split('/');
     pattern.clone().count() == path.clone().count()
-        && pattern.zip(path).all(|(pattern_part, part)| {
-            if pattern_part == "*" { is_name(part) } else { is_among(pattern_part, part) }
+        && pattern.zip(path).all(|(pattern_part, part)| match pattern_part {
+            "*" => is_name(part),
+            "NAME" => is_object_name(part),
+            _ => is_among(pattern_part, part),
         })
 }
 
@@ -135,6 +147,12 @@ fn is_among(alternatives: &str, word: &str) -> bool {
 fn is_name(part: &str) -> bool {
     part.starts_with(|first: char| first.is_ascii_alphanumeric())
         && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+}
+
+/// Names such as a role's need escapes. None may decode to a separator, a dot segment or another escape.
+fn is_object_name(part: &str) -> bool {
+    let lowercase = part.to_ascii_lowercase();
+    !matches!(part, "" | "." | "..") && !["%2f", "%2e", "%25"].iter().any(|escape| lowercase.contains(escape))
 }
 
 #[cfg(test)]
@@ -150,6 +168,27 @@ mod tests {
         assert_eq!(find("POST", "/api/v1/namespaces/a/pods"), None);
         assert_eq!(find("WEBSOCKET", "/apis/a.test/v1/namespaces/a/users"), Some(Transport::Stream));
         assert_eq!(find("DELETE", "/apis/a.test/v1/users"), None);
+    }
+
+    #[test]
+    fn an_object_of_any_kind_is_changed_and_deleted() {
+        for path in [
+            "/api/v1/namespaces/a",
+            "/api/v1/namespaces/a/secrets/b",
+            "/apis/rbac.authorization.k8s.io/v1/clusterroles/system%3Aa",
+            "/apis/skein.dev/v1/addresspools/a",
+            "/apis/a.test/v1/namespaces/a/users/b",
+        ] {
+            for method in ["PUT", "PATCH", "DELETE"] {
+                assert_eq!(find(method, path), Some(Transport::Request), "{method} {path}");
+            }
+        }
+    }
+
+    #[test]
+    fn any_kind_is_diagnosed() {
+        assert!(find("GET", "/skein/v1/diagnosis/a/users.a.test/b").is_some());
+        assert!(find("GET", "/skein/v1/diagnosis/clusterroles.rbac.authorization.k8s.io/a%3Ab").is_some());
     }
 
     #[test]
@@ -174,16 +213,23 @@ mod tests {
             "/api/v1/namespaces/../pods",
             "/api/v1/namespaces//pods",
             "/api/v1/nodes/a/proxy/pods",
-            "/api/v1/secrets",
+            "/api/v1/namespaces/a/pods/%2E%2e",
+            "/api/v1/namespaces/a/pods/b%252Fproxy",
+            "/api/v1/namespaces/a/pods/..",
+            "/api/v1/namespaces/a/pods/",
+            "/api/v1/namespaces/a/finalize",
             "/api/v1/namespaces/a/serviceaccounts/b/token",
             "/apis/skein.dev/v1/users",
             "/apis/skein.dev/v2/users",
-            "/apis/rbac.authorization.k8s.io/v1/namespaces/a/roles",
+            "/apis/skein.dev/v1/users/a",
+            "/apis/skein.dev/v1/watch/users",
+            "/apis/certificates.k8s.io/v1/certificatesigningrequests/a/approval",
             "/apis/a.test/v1/namespaces/a/pods/b/proxy",
             "/apis/a.test/../skein.dev",
             "/skein/v1/nodes/a%2Fb/usage",
             "/skein/v1/port-forward/a/b",
             "/skein/v1/kubeconfig",
+            "/skein/v1/notifications/receivers/a",
             "/skein/v1/tokens",
             "/skein/v1/recovery-key",
             "/skein/v1/recover",

@@ -23,7 +23,7 @@ use super::drains::Drains;
 use super::guard::{self, Sessions};
 use super::manifests;
 use super::routes::{self, Operation, Transport};
-use super::{assets, stream};
+use super::{assets, stacks, stream};
 use crate::client::{self, Body, Client, ClientError, full_body};
 
 const JSON: &str = "application/json";
@@ -149,6 +149,9 @@ impl Server {
     async fn perform(&self, operation: Operation<'_>, query: &str, body: Incoming) -> Response<Body> {
         match operation {
             Operation::Manifests(mode, namespace) => return self.apply(mode, namespace.into(), body).await,
+            Operation::RemoveStack { namespace, name } => {
+                return self.remove_stack(namespace.into(), name.into()).await;
+            }
             Operation::ListDrains => {}
             Operation::StartDrain(node) => {
                 if let Err(reason) = self.drains.lock().start(self.client.clone(), node, query) {
@@ -176,6 +179,18 @@ impl Server {
 
         match task.await {
             Ok(entries) => response(StatusCode::OK, JSON, json!(entries).to_string()),
+            Err(error) => failure(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
+        }
+    }
+
+    async fn remove_stack(&self, namespace: String, name: String) -> Response<Body> {
+        // In a task of its own, so that closing the page does not leave half of the stack.
+        let client = self.client.clone();
+        let task = spawn_local(async move { stacks::remove(&client, &namespace, &name).await });
+
+        match task.await {
+            Ok(Ok(lines)) => response(StatusCode::OK, JSON, json!(lines).to_string()),
+            Ok(Err(reason)) => failure(StatusCode::BAD_REQUEST, &reason),
             Err(error) => failure(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
         }
     }

@@ -1,30 +1,49 @@
 // The frame around every page: navigation, namespace, search, connection state and theme.
 
-import type { FunctionComponent } from "preact";
+import type { ComponentChildren, FunctionComponent } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { userName } from "./api/access";
 import { interrupted, useCollection } from "./api/collection";
 import { cluster, outage } from "./api/connection";
-import { customKinds, discover } from "./api/discovery";
-import { BACKUPS, CLAIMS, CONFIG_MAPS, INGRESSES, NAMESPACES, NODES, PODS, SERVICES, WORKLOADS } from "./api/resources";
+import { useProblems } from "./api/diagnosis";
+import { discover, isCustom, qualifiedName, servedKinds } from "./api/discovery";
+import {
+  BACKUPS,
+  CERTIFICATES,
+  CLAIMS,
+  CONFIG_MAPS,
+  INGRESSES,
+  isRoute,
+  NAMESPACES,
+  NODES,
+  PODS,
+  refersTo,
+  type Resource,
+  SECRETS,
+  SERVICES,
+  WORKLOADS,
+} from "./api/resources";
 import { signedOut } from "./api/session";
 import { capitalize } from "./model/format";
 import { ApplyPage } from "./pages/Apply";
 import { BackupPage, BackupsPage } from "./pages/Backups";
+import { CertificatesPage } from "./pages/Certificates";
 import { ConfigMapPage, ConfigMapsPage } from "./pages/ConfigMaps";
-import { CustomPage, DefinitionsPage } from "./pages/Kinds";
 import { EventsPage } from "./pages/Events";
 import { FailoverPage } from "./pages/Failover";
 import { HistoryPage } from "./pages/History";
 import { ImagesPage } from "./pages/Images";
 import { IngressesPage, IngressPage } from "./pages/Ingresses";
+import { ALL_KINDS, CUSTOM_KINDS, DefinitionsPage, KindPage, KindsPage } from "./pages/Kinds";
 import { NetworksPage } from "./pages/Networks";
 import { NodePage, NodesPage } from "./pages/Nodes";
+import { NotificationsPage } from "./pages/Notifications";
 import { OverviewPage } from "./pages/Overview";
 import { PodPage } from "./pages/Pod";
 import { PodsPage } from "./pages/Pods";
 import { ProblemsPage } from "./pages/Problems";
 import { Search } from "./pages/Search";
+import { SecretPage, SecretsPage } from "./pages/Secrets";
 import { ServicePage, ServicesPage } from "./pages/Services";
 import { StackPage, StacksPage } from "./pages/Stacks";
 import { ClaimPage, VolumesPage } from "./pages/Volumes";
@@ -33,7 +52,6 @@ import { WorkloadsPage } from "./pages/Workloads";
 import { type Route, route, scope } from "./router";
 import { useStore } from "./store";
 import { Toasts } from "./ui/Action";
-import { Note, Page } from "./ui/basics";
 import { Icon, type IconName } from "./ui/Icon";
 import { theme, useIsDark } from "./ui/theme";
 
@@ -46,8 +64,6 @@ interface Section {
   Detail?: FunctionComponent<Route>;
   resources?: { plural: string }[];
 }
-
-const CUSTOM: Section = { path: "custom", title: "Custom resources", icon: "puzzle", List: DefinitionsPage };
 
 const SECTIONS: Section[] = [
   { path: "", title: "Overview", icon: "map", List: OverviewPage },
@@ -94,13 +110,17 @@ const SECTIONS: Section[] = [
     Detail: ConfigMapPage,
     resources: [CONFIG_MAPS],
   },
+  { path: "secrets", title: "Secrets", icon: "key", List: SecretsPage, Detail: SecretPage, resources: [SECRETS] },
+  { path: "certificates", title: "Certificates", icon: "lock", List: CertificatesPage },
   { path: "networks", title: "Networks", icon: "globe", List: NetworksPage },
   { path: "images", title: "Images", icon: "archive", List: ImagesPage },
   { path: "volumes", title: "Volumes", icon: "disk", List: VolumesPage, Detail: ClaimPage, resources: [CLAIMS] },
   { path: "backups", title: "Backups", icon: "restore", List: BackupsPage, Detail: BackupPage, resources: [BACKUPS] },
-  CUSTOM,
+  { ...CUSTOM_KINDS, icon: "puzzle", List: DefinitionsPage },
+  { ...ALL_KINDS, icon: "list", List: KindsPage },
   { path: "events", title: "Events", icon: "pulse", List: EventsPage },
   { path: "history", title: "History", icon: "clock", List: HistoryPage },
+  { path: "notifications", title: "Notifications", icon: "bell", List: NotificationsPage },
   { path: "failover", title: "Failover", icon: "shield", List: FailoverPage },
   { path: "apply", title: "Apply YAML", icon: "plus", List: ApplyPage },
 ];
@@ -125,15 +145,23 @@ function SignedOut() {
   );
 }
 
+/** The path of the section that leads to a kind without a page of its own. */
+function sectionOfKind(resource?: Resource) {
+  if (!resource) return undefined;
+  if (isRoute(resource)) return "ingresses";
+  if (refersTo(resource, CERTIFICATES)) return "certificates";
+  return isCustom(resource) ? CUSTOM_KINDS.path : ALL_KINDS.path;
+}
+
 function Frame() {
   const current = useStore(route);
   const { page, namespace, name } = current;
-  const isCustom = page.includes(".");
-  const section = isCustom
-    ? CUSTOM
-    : SECTIONS.find(({ path, resources }) => (name ? resources?.some(({ plural }) => plural === page) : path === page));
-  // Links to owners and to the subjects of events depend on the custom kinds.
-  useStore(customKinds);
+  const section = SECTIONS.find(({ path, resources }) =>
+    name ? resources?.some(({ plural }) => plural === page) : path === page,
+  );
+  // Links to owners and to the subjects of events depend on the kinds too.
+  const kinds = useStore(servedKinds).items;
+  const currentPath = section?.path ?? sectionOfKind(kinds.find((one) => qualifiedName(one) === page));
   useEffect(() => void discover(), []);
   const key = `${page}/${namespace}/${name}`;
   const main = useRef<HTMLElement>(null);
@@ -144,7 +172,7 @@ function Frame() {
     shown.current = key;
   }, [key]);
   return (
-    <div class="frame">
+    <Shell>
       <button class="skip" onClick={() => main.current?.focus()}>
         Skip to content
       </button>
@@ -154,7 +182,7 @@ function Frame() {
       </a>
       <nav class="sections" aria-label="Sections">
         {SECTIONS.map((one) => (
-          <a key={one.path} href={`#/${one.path}`} aria-current={one === section ? "page" : undefined}>
+          <a key={one.path} href={`#/${one.path}`} aria-current={one.path === currentPath ? "page" : undefined}>
             <Icon name={one.icon} />
             {one.title}
           </a>
@@ -164,7 +192,7 @@ function Frame() {
         </a>
       </nav>
       <header class="bar">
-        <NamespacePicker onPick={() => name && section && location.assign(`#/${isCustom ? page : section.path}`)} />
+        <NamespacePicker onPick={() => name && location.assign(`#/${section?.path ?? page}`)} />
         <Search pages={PAGES} />
         <Connection />
         <User />
@@ -173,11 +201,7 @@ function Frame() {
       <Outage />
       <main key={key} ref={main} tabIndex={-1}>
         {!section ? (
-          <Page title="Not found">
-            <Note>The console has no page at this address.</Note>
-          </Page>
-        ) : isCustom ? (
-          <CustomPage {...current} />
+          <KindPage {...current} />
         ) : name && section.Detail ? (
           <section.Detail {...current} />
         ) : (
@@ -185,8 +209,20 @@ function Frame() {
         )}
       </main>
       <Toasts />
-    </div>
+    </Shell>
   );
+}
+
+/** Those of the namespace in view, which is the one that the user is most likely allowed to read. */
+function usePageProblems() {
+  const selected = useStore(scope);
+  return useProblems(useStore(route).namespace || selected);
+}
+
+/** While the state is stale, the styles show nothing in it as green. */
+function Shell({ children }: { children: ComponentChildren }) {
+  const { isStale } = usePageProblems();
+  return <div class={isStale ? "frame stale" : "frame"}>{children}</div>;
 }
 
 function NamespacePicker({ onPick }: { onPick: () => void }) {
@@ -214,27 +250,35 @@ function NamespacePicker({ onPick }: { onPick: () => void }) {
   );
 }
 
+/** A user who may not read the cluster's status learns it from the list of problems. */
+function useHasNoQuorum() {
+  const status = useStore(cluster);
+  return usePageProblems().hasNoQuorum || (status !== undefined && !status.leader);
+}
+
 function Connection() {
   const node = useStore(cluster)?.node;
-  const isLive = [useStore(outage), useStore(interrupted)].every(({ length }) => length === 0);
+  const isConnected = [useStore(outage), useStore(interrupted)].every(({ length }) => length === 0);
+  const hasNoQuorum = useHasNoQuorum();
   return (
-    <span class={`connection ${isLive ? "good" : "warn"}`} role="status" aria-label="Connection">
+    <span class={`connection ${isConnected && !hasNoQuorum ? "good" : "warn"}`} role="status" aria-label="Connection">
       <i class="dot" />
-      {isLive ? "Live" : "Reconnecting…"}
-      {isLive && node && <span class="muted wide"> via {node}</span>}
+      {!isConnected ? "Reconnecting…" : hasNoQuorum ? "No quorum" : "Live"}
+      {isConnected && node && <span class="muted wide"> via {node}</span>}
     </span>
   );
 }
 
 function Outage() {
   const reason = useStore(outage);
-  const status = useStore(cluster);
-  const noLeader = status && !status.leader && `Node ${status.node} has no leader, and needs a quorum to elect one.`;
-  if (!reason && !noLeader) return null;
+  const node = useStore(cluster)?.node;
+  const hasNoQuorum = useHasNoQuorum();
+  if (!reason && !hasNoQuorum) return null;
   return (
     <p class="outage" role="alert">
       <strong>{reason ? "The connection is lost, and this" : "This"} page may be out of date.</strong>{" "}
-      {capitalize(reason)} {noLeader}
+      {capitalize(reason)}{" "}
+      {hasNoQuorum && `${node ? `Node ${node}` : "The node"} has no quorum, and shows its last known state.`}
     </p>
   );
 }

@@ -1,7 +1,8 @@
 // The address of the current page: `#/LIST`, or `#/PLURAL/NAMESPACE/NAME/TAB` for an object.
-// A custom kind has `PLURAL.GROUP` in both places.
+// A kind without a page of its own has `PLURAL.GROUP` in both places.
 
-import { customKinds, definitionName } from "./api/discovery";
+import { CLUSTER, isBuiltIn } from "./api/diagnosis";
+import { isCustom, qualifiedName, servedKinds } from "./api/discovery";
 import {
   CLAIMS,
   CONFIG_MAPS,
@@ -10,6 +11,8 @@ import {
   NODES,
   PODS,
   refersTo,
+  type Resource,
+  SECRETS,
   SERVICES,
   WORKLOADS,
 } from "./api/resources";
@@ -17,7 +20,15 @@ import { Store } from "./store";
 
 /** Stands for the namespace of an object that has none. */
 const NO_NAMESPACE = "-";
-const WITH_PAGE = [NODES, PODS, SERVICES, INGRESSES, CLAIMS, CONFIG_MAPS, ...WORKLOADS];
+const WITH_PAGE: Resource[] = [NODES, PODS, SERVICES, INGRESSES, CLAIMS, CONFIG_MAPS, SECRETS, ...WORKLOADS];
+/** The pages that say more about the problems of the cluster as a whole. */
+const CLUSTER_PAGES = new Map([
+  ["quorum", "#/nodes"],
+  ["failover", "#/failover"],
+  ["backups", "#/backups"],
+  ["images", "#/images"],
+  ["notifications", "#/notifications"],
+]);
 
 export interface Route {
   page: string;
@@ -26,9 +37,17 @@ export interface Route {
   tab: string;
 }
 
+function decode(name: string) {
+  try {
+    return decodeURIComponent(name);
+  } catch {
+    return name;
+  }
+}
+
 function parse(): Route {
   const [, page = "", namespace = "", name = "", tab = ""] = location.hash.split("/");
-  return { page, namespace: namespace === NO_NAMESPACE ? "" : namespace, name, tab };
+  return { page, namespace: namespace === NO_NAMESPACE ? "" : namespace, name: decode(name), tab };
 }
 
 export const route = new Store(parse());
@@ -40,12 +59,23 @@ export function startRouter() {
   addEventListener("hashchange", () => (location.hash.startsWith("#login=") ? location.reload() : route.set(parse())));
 }
 
-/** The address of an object's page, if its kind has one. The names of these kinds need no escaping. */
-export function href(kind: string | KindReference, { namespace, name }: { namespace?: string; name?: string }) {
+/** A reference without a group means the built-in kind with that name, or else the only other one. */
+export function resolve(reference: KindReference): Resource | undefined {
+  const withPage = WITH_PAGE.find((one) => refersTo(reference, one));
+  if (withPage) return withPage;
+
+  const served = servedKinds.value.items.filter((one) => refersTo(reference, one));
+  return served.length > 1 ? served.find((one) => !isCustom(one)) : served[0];
+}
+
+/** The address of an object's page, if its kind is known. */
+export function href(kind: string | KindReference, { namespace, name = "" }: { namespace?: string; name?: string }) {
   const reference = typeof kind === "string" ? { kind } : kind;
-  const builtIn = WITH_PAGE.find((one) => refersTo(reference, one));
-  const resource = builtIn ?? customKinds.value.items.find((one) => reference.apiVersion && refersTo(reference, one));
-  if (!resource) return undefined;
-  const page = builtIn?.plural ?? definitionName(resource);
-  return `#/${page}/${resource.namespaced ? namespace : NO_NAMESPACE}/${name}`;
+  if (isBuiltIn(reference, CLUSTER)) return CLUSTER_PAGES.get(name);
+
+  const resource = resolve(reference);
+  if (!resource || (resource.namespaced && !namespace)) return undefined;
+
+  const page = WITH_PAGE.includes(resource) ? resource.plural : qualifiedName(resource);
+  return `#/${page}/${resource.namespaced ? namespace : NO_NAMESPACE}/${encodeURIComponent(name)}`;
 }

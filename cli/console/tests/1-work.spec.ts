@@ -32,6 +32,35 @@ test("each broken object has one problem, with its cause in lists and on its pag
   await expect(row(page, "/admin")).toContainText("Failing");
 });
 
+test("a crash shows the last lines of its log, as text", async ({ page, open }) => {
+  const command = ["sh", "-c", "echo '<img src=x onerror=alert(4)>'; exit 3"];
+  const spec = { containers: [{ name: "main", image: "testbed-busybox:1", command }] };
+  skein("apply -f -", JSON.stringify({ apiVersion: "v1", kind: "Pod", metadata: { name: "crash" }, spec }));
+  await open();
+  await visit(page, "pods/default/crash");
+  await expect(region(page, "Cause").locator("pre")).toHaveText("<img src=x onerror=alert(4)>");
+  await expect(page.locator("main img")).toHaveCount(0);
+  await screenshot(page, "crash");
+  skein("delete pod crash");
+});
+
+test("the cluster's own problems come from the list, and a stale list is never healthy", async ({ page, open }) => {
+  const cause = { reason: "BackupFailed", health: "failing", message: "The last backup failed.", chain: [] };
+  const backups = { object: { kind: "Cluster", namespace: "", name: "backups" }, health: "failing", causes: [cause] };
+  let list = { problems: [backups], omitted: 0, isStale: false };
+  await page.route(/\/skein\/v1\/problems/, (route) => route.fulfill({ json: list }));
+  await open("--namespace", "shop");
+  await expect(region(page, "Problems").getByRole("listitem")).toHaveText([/Cluster backups.*The last backup failed/]);
+  await expect(page.getByRole("link", { name: "Cluster backups" })).toHaveAttribute("href", "#/backups");
+
+  list = { problems: [], omitted: 0, isStale: true };
+  for (const path of ["", "problems", "ingresses"]) {
+    await visit(page, path);
+    await expect(page.getByRole("main"), path).toContainText("last known state");
+    await expect(page.getByRole("main"), path).not.toContainText(/No problems|Healthy/);
+  }
+});
+
 for (const status of [403, 404]) {
   test(`an agent that answers ${status} for a diagnosis leaves a note, and usable pages`, async ({ page, open }) => {
     await page.route(/\/skein\/v1\/(problems|diagnosis)|recent-usage/, (route) =>

@@ -63,7 +63,9 @@ test("the server checks the session, the host, the origin and the route", async 
     [404, "GET /api/v1/namespaces/shop/services/web/proxy/", socket],
     [404, "GET /skein/v1/kubeconfig", own],
     [404, "GET /skein/v1/backup", own],
+    [404, "GET /apis/skein.dev/v1/users", own],
     [404, "POST /skein/v1/tokens", own],
+    [401, "DELETE /console/stacks/shop/web", { Origin: origin }],
     [401, "POST /console/apply/shop", { Origin: origin }],
     [403, "POST /console/drains/host1", { ...own, Origin: "http://127.0.0.1:1" }],
     [400, "POST /console/drains/host1?timeout=1", own],
@@ -95,6 +97,8 @@ test("a viewer of one namespace gets a usable console, until the credential is r
     "pods/shop/db-0/logs": "checkpoint",
     "pods/shop/db-0/terminal": "You do not have permission to run commands",
     problems: "No problems",
+    secrets: "You do not have permission to list secrets",
+    notifications: "You do not have permission to see notifications.",
     backups: "You do not have permission to see backups.",
     apply: "You do not have permission to change objects in the namespace shop.",
     "statefulsets/shop/db/logs": "checkpoint",
@@ -104,6 +108,9 @@ test("a viewer of one namespace gets a usable console, until the credential is r
     await expect(page.getByRole("main")).toContainText(text);
   }
   await expect(button(page, "Scale")).toBeDisabled();
+  await expect(button(page, "Delete")).toBeDisabled();
+  await visit(page, "services/shop/web/yaml");
+  await expect(button(page, "Edit")).toBeDisabled();
   await visit(page, "configmaps/shop/kube-root-ca.crt");
   await expect(button(page, "Edit")).toBeDisabled();
   await button(page, "Search").click();

@@ -75,6 +75,30 @@ test("a dead node's volume and pod say what they wait for, and logs resume witho
   await expect(page.locator(".heading .badge")).toHaveText("Ready", { timeout: 120_000 });
 });
 
+test("without a quorum, that is the first problem and nothing is green", async ({ page, open }) => {
+  const others = ["host2", "host3"];
+  const greens = () =>
+    page
+      .locator(".dot, .tile i i")
+      .evaluateAll((all) => all.filter((one) => getComputedStyle(one).backgroundColor === "rgb(47, 174, 106)").length);
+  await open("--socket", socketOf("host1"), "--namespace", "shop");
+  await expect.poll(greens).toBeGreaterThan(0);
+
+  for (const node of others) testbed("stop-agent", node);
+  await expect(region(page, "Problems").getByRole("listitem").first()).toContainText("Cluster quorum");
+  await expect(page.getByRole("alert")).toContainText("has no quorum");
+  await expect(connection(page)).not.toContainText("Live");
+  await expect.poll(greens).toBe(0);
+  await screenshot(page, "no-quorum");
+  await visit(page, "problems");
+  await expect(page.getByRole("row").nth(1)).toContainText("NoQuorum");
+  await screenshot(page, "no-quorum-problems");
+
+  for (const node of others) testbed("start", node);
+  await expect(connection(page)).toHaveText("Live via host1");
+  await expect(row(page, "NoQuorum")).toHaveCount(0);
+});
+
 test("on a node's socket, the page waits for the agent and then catches up", async ({ page, open }) => {
   await open("--socket", socketOf("host2"));
   await expect(connection(page)).toHaveText("Live via host2");

@@ -41,6 +41,11 @@ spec:
     - metadata: { name: data }
       spec: { accessModes: [ReadWriteOnce], resources: { requests: { storage: 1Gi } } }
 ---
+apiVersion: v1
+kind: Service
+metadata: { name: db, namespace: shop }
+spec: { clusterIP: None, selector: { app: db } }
+---
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: { name: logger, namespace: shop }

@@ -14,8 +14,14 @@ const SLOW_MS = 3000;
 export const cluster = new Store<ClusterStatus | undefined>(undefined);
 /** Why the cluster cannot be reached, or "". */
 export const outage = new Store("");
+/** The node cannot be reached or has no leader. Unlike `cluster`, this changes rarely. */
+export const isCutOff = new Store(false);
 /** Rises when open streams may lead to a dead node, and must be opened again. */
 export const generation = new Store(0);
+
+for (const store of [cluster, outage]) {
+  store.subscribe(() => isCutOff.set(outage.value !== "" || (cluster.value !== undefined && !cluster.value.leader)));
+}
 
 export async function monitorConnection() {
   let mayReadStatus = true;

@@ -23,6 +23,7 @@ export interface ApiObject {
     generation?: number;
     creationTimestamp: string;
     deletionTimestamp?: string;
+    finalizers?: string[];
     labels?: Labels;
     annotations?: Labels;
     ownerReferences?: { apiVersion: string; kind: string; name: string; uid: string; controller?: boolean }[];
@@ -52,6 +53,16 @@ export interface ConfigMap extends ApiObject {
   immutable?: boolean;
 }
 
+export interface Secret extends ApiObject {
+  /** In Base64. */
+  data?: Record<string, string | null>;
+}
+
+export interface Certificate extends ApiObject {
+  spec: { secretName: string; commonName?: string; dnsNames?: string[]; issuerRef?: { name: string } };
+  status?: { notAfter?: string; conditions?: Condition[] };
+}
+
 interface Reference {
   name?: string;
 }
@@ -62,7 +73,7 @@ export interface Container {
   restartPolicy?: string;
   env?: { valueFrom?: { configMapKeyRef?: Reference } }[];
   envFrom?: { configMapRef?: Reference }[];
-  ports?: { containerPort: number; protocol?: string }[];
+  ports?: { containerPort: number; hostPort?: number; protocol?: string }[];
   resources?: { requests?: Labels; limits?: Labels };
 }
 
@@ -169,7 +180,7 @@ export interface Service extends ApiObject {
     externalName?: string;
     externalIPs?: string[];
     selector?: Labels;
-    ports?: { port: number; nodePort?: number; protocol?: string }[];
+    ports?: { port: number; targetPort?: number | string; nodePort?: number; protocol?: string }[];
   };
   status?: LoadBalancerStatus;
 }
@@ -190,6 +201,16 @@ export interface Ingress extends ApiObject {
     rules?: { host?: string; http?: { paths: { path?: string; backend: Backend }[] } }[];
   };
   status?: LoadBalancerStatus;
+}
+
+/** An HTTPRoute or a GRPCRoute. */
+export interface GatewayRoute extends ApiObject {
+  spec?: {
+    hostnames?: string[];
+    parentRefs?: { group?: string; kind?: string; namespace?: string; name: string }[];
+    rules?: { backendRefs?: { name: string }[] }[];
+  };
+  status?: { parents?: { conditions?: Condition[] }[] };
 }
 
 export interface Network extends ApiObject {
@@ -249,6 +270,7 @@ export interface ClusterStatus {
   leader: string | null;
   voters: string[];
   members: Member[];
+  version?: { cluster: number };
   advice?: string | null;
   brake?: boolean;
   keyring?: { note?: string | null };

@@ -35,8 +35,9 @@ export function diagnosed(state: Health, diagnosis?: Diagnosis): Health {
   const verdict = diagnosis && VERDICTS[diagnosis.health];
   if (!verdict) return state;
 
+  const reason = diagnosis.causes[0]?.message ?? diagnosis.summary;
   const keepsLabel = NAMED_STATES.includes(diagnosis.object.kind) && state.label && state.tone !== "good";
-  return { tone: verdict.tone, label: keepsLabel ? state.label : verdict.label, reason: diagnosis.causes[0]?.message };
+  return { tone: verdict.tone, label: keepsLabel ? state.label : verdict.label, reason };
 }
 
 export const controllerOf = ({ metadata }: ApiObject) => metadata.ownerReferences?.find((owner) => owner.controller);

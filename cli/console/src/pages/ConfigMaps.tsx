@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import { useAllowed } from "../api/access";
 import { useCollection } from "../api/collection";
 import { codeOf, messageOf } from "../api/http";
-import { CONFIG_MAPS, objectPath } from "../api/resources";
+import { cellOf, CONFIG_MAPS, objectPath } from "../api/resources";
 import type { ApiObject, ConfigMap, Pod } from "../api/types";
 import { bytes, compare } from "../model/format";
 import { type Route, scope } from "../router";
@@ -37,7 +37,7 @@ export function ConfigMapsPage() {
   const namespace = useStore(scope);
   // As a table, because each may hold a megabyte.
   const source = useCollection(CONFIG_MAPS, { namespace, asTable: true });
-  const keys = ({ cells }: ApiObject) => Number(cells?.find(({ column }) => column.name === "Data")?.value ?? 0);
+  const keys = (map: ApiObject) => Number(cellOf(map, "Data"));
   return (
     <Page title="ConfigMaps">
       <Table<ApiObject>
@@ -72,7 +72,6 @@ export function ConfigMapPage(route: Route) {
   const view = (map: ConfigMap) => {
     const props: Props = { map, obstacle: !mayPatch ? FORBIDDEN : Boolean(map.immutable) && IMMUTABLE };
     return {
-      editable: true,
       actions: <AddKey {...props} />,
       facts: { Immutable: map.immutable && "Yes" },
       overview: <Values {...props} />,

@@ -4,13 +4,14 @@ import type { ComponentChildren } from "preact";
 import { useRef } from "preact/hooks";
 import { useCollection } from "../api/collection";
 import { type Diagnosis, useDiagnosis } from "../api/diagnosis";
-import { EVENTS, refersTo, type Resource } from "../api/resources";
+import { escapeField, EVENTS, named, refersTo, type Resource, supports } from "../api/resources";
 import type { ApiObject } from "../api/types";
 import { capitalize } from "../model/format";
 import { controllerOf, diagnosed, type Health, UNKNOWN } from "../model/health";
 import { href, type Route } from "../router";
 import { Age, Facts, labelChips, Link, Note, Page, Tabs } from "../ui/basics";
 import { Causes } from "../ui/Causes";
+import { Delete } from "../ui/Delete";
 import { Yaml } from "../ui/Yaml";
 import { EventTable } from "./Events";
 
@@ -24,7 +25,8 @@ interface View {
   facts: Record<string, ComponentChildren>;
   overview?: ComponentChildren;
   tabs?: Record<string, ComponentChildren>;
-  editable?: boolean;
+  /** Replaces the content of the YAML tab. */
+  yaml?: ComponentChildren;
 }
 
 interface Props<T extends ApiObject> {
@@ -34,17 +36,19 @@ interface Props<T extends ApiObject> {
   section: string;
   /** That list's title, if it is not the capitalized path. */
   title?: string;
+  /** Reads only the metadata and the printed columns. */
+  asTable?: boolean;
   view: (object: T, diagnosis?: Diagnosis) => View;
 }
 
-export function Detail<T extends ApiObject>({ resource, route, section, title, view }: Props<T>) {
+export function Detail<T extends ApiObject>({ resource, route, section, title, asTable, view }: Props<T>) {
   const { namespace, name } = route;
-  const { items, state, message } = useCollection(resource, { namespace, fieldSelector: `metadata.name=${name}` });
+  const { items, state, message } = useCollection(resource, { ...named(route), asTable });
   // A deleted object stays on the page, so that its last logs can still be read.
   const last = useRef<T>();
   const object = (last.current = items[0] ?? last.current);
   const isDeleted = state === "live" && items.length === 0;
-  const { diagnosis, note } = useDiagnosis(resource, items[0]?.metadata);
+  const { diagnosis, note } = useDiagnosis(resource, items[0]?.metadata, true);
   const trail = (
     <>
       <a href={`#/${section}`}>{title ?? capitalize(section)}</a> / {namespace && `${namespace} / `}
@@ -63,8 +67,9 @@ export function Detail<T extends ApiObject>({ resource, route, section, title, v
     );
   }
 
-  const { state: own = UNKNOWN, actions, banner, facts, overview, editable, tabs: ownTabs } = view(object, diagnosis);
+  const { state: own = UNKNOWN, actions, banner, facts, overview, yaml, tabs: ownTabs } = view(object, diagnosis);
   const health = diagnosed(own, diagnosis);
+  const finalizers = (object.metadata.deletionTimestamp && object.metadata.finalizers) || [];
   const tabs = {
     Overview: (
       <>
@@ -76,8 +81,14 @@ export function Detail<T extends ApiObject>({ resource, route, section, title, v
     ),
     ...ownTabs,
     Events: <ObjectEvents object={object} />,
-    YAML: <Yaml resource={resource} object={object} editable={editable} />,
+    YAML: yaml ?? <Yaml resource={resource} object={object} />,
   };
+  const allActions = (
+    <>
+      {actions}
+      {supports(resource, "delete") && <Delete resource={resource} object={object} />}
+    </>
+  );
   const isOverview = ["", "overview"].includes(route.tab);
 
   return (
@@ -85,10 +96,13 @@ export function Detail<T extends ApiObject>({ resource, route, section, title, v
       title={name}
       trail={trail}
       health={isDeleted ? { tone: "idle", label: "Deleted" } : health}
-      actions={!isDeleted && actions}
+      actions={!isDeleted && allActions}
     >
       <Tabs address={href(resource, route)} current={route.tab} tabs={tabs}>
         {isDeleted && <Note>This {resource.kind} was deleted. The page shows its last known state.</Note>}
+        {!isDeleted && finalizers.length > 0 && (
+          <Note>{`This ${resource.kind} is being deleted, and waits for ${finalizers.join(", ")}.`}</Note>
+        )}
         {banner}
         {!isOverview && health.reason && <Note tone={health.tone}>{health.reason}</Note>}
       </Tabs>
@@ -108,7 +122,7 @@ function commonFacts(object: ApiObject) {
 
 function ObjectEvents({ object }: { object: ApiObject }) {
   const { kind, metadata } = object;
-  const fieldSelector = `involvedObject.kind=${kind},involvedObject.name=${metadata.name}`;
+  const fieldSelector = `involvedObject.kind=${kind},involvedObject.name=${escapeField(metadata.name)}`;
   const events = useCollection(EVENTS, { namespace: metadata.namespace, fieldSelector });
   const items = events.items.filter(({ involvedObject }) => refersTo(involvedObject, object));
   return <EventTable source={{ ...events, items }} />;

@@ -1,4 +1,4 @@
-// The list of Ingresses, and the page of one.
+// The list of Ingresses and routes, and the page of one Ingress.
 
 import { useCollection } from "../api/collection";
 import { type Diagnosis, useProblems } from "../api/diagnosis";
@@ -11,6 +11,7 @@ import { Link, Page } from "../ui/basics";
 import { Backends, ProblemsNote } from "../ui/Causes";
 import { AGE, byUid, known, NAME, NAMESPACE, statusColumn, Table } from "../ui/Table";
 import { Detail } from "./Detail";
+import { RouteTable, useRouteKinds } from "./Routes";
 import { loadBalancerAddresses } from "./Services";
 
 const HEALTHY: Health = { tone: "good", label: "Healthy" };
@@ -45,13 +46,16 @@ function firstAddress(ingress: Ingress) {
 export function IngressesPage() {
   const namespace = useStore(scope);
   const problems = useProblems(namespace);
+  const routeKinds = useRouteKinds();
+  const hasRoutes = routeKinds.length > 0;
   const health = ({ kind, metadata }: Ingress) =>
     diagnosed(problems.isComplete ? HEALTHY : UNKNOWN, problems.find(kind, metadata));
   return (
-    <Page title="Ingresses">
+    <Page title={hasRoutes ? "Ingresses and routes" : "Ingresses"}>
       <ProblemsNote problems={problems} />
       <Table<Ingress>
         noun="Ingresses"
+        title={hasRoutes ? "Ingresses" : undefined}
         source={useCollection(INGRESSES, { namespace })}
         rowKey={byUid}
         hint="An Ingress routes HTTP requests to Services."
@@ -71,6 +75,7 @@ export function IngressesPage() {
           AGE,
         ]}
       />
+      {hasRoutes && <RouteTable kinds={routeKinds} namespace={namespace} problems={problems} />}
     </Page>
   );
 }

@@ -1,28 +1,44 @@
-// Definitions of custom kinds, and their objects in the columns that each definition chooses.
+// The lists of kinds, and the objects of any kind in the columns that the API prints for it.
 
-import { useEffect } from "preact/hooks";
 import { useCollection } from "../api/collection";
-import { customKinds, definitionName, discover } from "../api/discovery";
-import { DEFINITIONS, groupOf, type Resource } from "../api/resources";
+import { useProblems } from "../api/diagnosis";
+import { isCustom, qualifiedName, useServedKinds } from "../api/discovery";
+import { DEFINITIONS, groupOf, isRoute, named, type Resource } from "../api/resources";
 import type { ApiObject, Cell } from "../api/types";
 import { type Route, scope } from "../router";
 import { useStore } from "../store";
 import { Age, Note, Page } from "../ui/basics";
+import { problemColumn } from "../ui/Causes";
 import { AGE, byUid, type Column, NAME, NAMESPACE, statusColumn, Table } from "../ui/Table";
 import { Detail } from "./Detail";
+import { RoutePage } from "./Routes";
 
-const REFRESH_MS = 10_000;
-const SECTION = { path: "custom", title: "Custom resources" };
+export const CUSTOM_KINDS = { path: "custom", title: "Custom resources" };
+export const ALL_KINDS = { path: "kinds", title: "All kinds" };
 const SECONDS: Record<string, number> = { s: 1, m: 60, h: 3600, d: 86_400, y: 31_536_000 };
 
-/** Discovery cannot be watched. A change of `cause` reads it again at once. */
-function useCustomKinds(cause?: unknown) {
-  useEffect(() => {
-    void discover();
-    const timer = setInterval(() => document.hidden || void discover(), REFRESH_MS);
-    return () => clearInterval(timer);
-  }, [cause]);
-  return useStore(customKinds);
+const scopeOf = ({ namespaced }: Resource) => (namespaced ? "Namespaced" : "Cluster");
+
+export function KindsPage() {
+  return (
+    <Page title={ALL_KINDS.title}>
+      <Table<Resource>
+        noun="kinds"
+        source={useServedKinds()}
+        rowKey={qualifiedName}
+        columns={[
+          {
+            title: "Kind",
+            essential: true,
+            value: ({ kind, plural }) => `${kind} ${plural}`,
+            render: (resource) => <a href={`#/${qualifiedName(resource)}`}>{resource.kind}</a>,
+          },
+          { title: "API version", essential: true, value: ({ apiVersion }) => apiVersion },
+          { title: "Scope", width: 8, value: scopeOf },
+        ]}
+      />
+    </Page>
+  );
 }
 
 interface Definition {
@@ -34,14 +50,14 @@ interface Definition {
 export function DefinitionsPage() {
   // As a table, because the definitions themselves can have many megabytes.
   const definitions = useCollection(DEFINITIONS, { asTable: true });
-  const kinds = useCustomKinds(definitions.items);
-  const served = new Map(kinds.items.map((resource) => [definitionName(resource), resource]));
+  const kinds = useServedKinds(definitions.items);
+  const served = new Map(kinds.items.filter(isCustom).map((resource) => [qualifiedName(resource), resource]));
   const [source, names] =
     definitions.state === "forbidden" || kinds.state === "loading"
       ? [kinds, [...served.keys()]]
       : [definitions, definitions.items.map(({ metadata }) => metadata.name)];
   return (
-    <Page title={SECTION.title}>
+    <Page title={CUSTOM_KINDS.title}>
       <Table<Definition>
         noun="definitions"
         source={{ ...source, items: names.map((name) => ({ name, resource: served.get(name) })) }}
@@ -62,7 +78,7 @@ export function DefinitionsPage() {
           {
             title: "Scope",
             width: 8,
-            value: ({ resource }) => (resource ? (resource.namespaced ? "Namespaced" : "Cluster") : ""),
+            value: ({ resource }) => (resource ? scopeOf(resource) : ""),
           },
         ]}
       />
@@ -70,14 +86,21 @@ export function DefinitionsPage() {
   );
 }
 
-/** The list of a custom kind, or one of its objects. */
-export function CustomPage(route: Route) {
-  const { items, state, message } = useCustomKinds();
-  const resource = items.find((one) => definitionName(one) === route.page);
-  if (resource) return route.name ? <ObjectPage {...{ resource, route }} /> : <ObjectsPage resource={resource} />;
+/** The list of a kind without a page of its own, or one of its objects. */
+export function KindPage(route: Route) {
+  const { items, state, message } = useServedKinds();
+  const resource = items.find((one) => qualifiedName(one) === route.page);
+  if (resource && !route.name) return <ObjectsPage resource={resource} />;
+  if (resource)
+    return isRoute(resource) ? <RoutePage {...{ resource, route }} /> : <ObjectPage {...{ resource, route }} />;
+  if (state === "loading") return <p class="empty">Loading…</p>;
+
+  const absence = route.page.includes(".")
+    ? "The cluster has no such kind."
+    : "The console has no page at this address.";
   return (
-    <Page title={route.page}>
-      {state === "loading" ? <p class="empty">Loading…</p> : <Note>{message ?? "The cluster has no such kind."}</Note>}
+    <Page title="Not found">
+      <Note>{message ?? absence}</Note>
     </Page>
   );
 }
@@ -92,13 +115,14 @@ function show(cell?: Cell) {
   return <Age since={new Date(cell.received - 1000 * parts.reduce((sum, part) => sum + part)).toISOString()} />;
 }
 
-/** The cells of the definition's own columns. The name and the age are shown as for every kind. */
+/** The cells of the kind's own columns. The name and the age are shown as for every kind. */
 const ownCells = (object?: ApiObject) => object?.cells?.slice(1).filter(({ column }) => column.name !== "Age") ?? [];
 
 function ObjectsPage({ resource }: { resource: Resource }) {
   const namespace = useStore(scope);
   const source = useCollection(resource, { namespace, asTable: true });
-  const titles = new Set([NAME.title, NAMESPACE.title]);
+  const health = problemColumn(useProblems(resource.namespaced ? namespace : ""), source.items);
+  const titles = new Set([NAME.title, NAMESPACE.title, health && health.title]);
   const own = ownCells(source.items[0]).flatMap(({ column }, index): Column<ApiObject>[] => {
     if (column.priority) return [];
     // A table identifies its columns by their titles.
@@ -106,9 +130,10 @@ function ObjectsPage({ resource }: { resource: Resource }) {
     titles.add(title);
     return [{ title, value: (row) => text(ownCells(row)[index]), render: (row) => show(ownCells(row)[index]) }];
   });
+  const section = isCustom(resource) ? CUSTOM_KINDS : ALL_KINDS;
   const trail = (
     <>
-      <a href={`#/${SECTION.path}`}>{SECTION.title}</a> / {groupOf(resource)}
+      <a href={`#/${section.path}`}>{section.title}</a> / {groupOf(resource) || "core"}
     </>
   );
   return (
@@ -117,15 +142,14 @@ function ObjectsPage({ resource }: { resource: Resource }) {
         noun={resource.plural}
         source={source}
         rowKey={byUid}
-        columns={[NAME, resource.namespaced && !namespace && NAMESPACE, ...own, AGE]}
+        columns={[NAME, resource.namespaced && !namespace && NAMESPACE, health, ...own, AGE]}
       />
     </Page>
   );
 }
 
 function ObjectPage({ resource, route }: { resource: Resource; route: Route }) {
-  const filter = { namespace: route.namespace, fieldSelector: `metadata.name=${route.name}`, asTable: true };
-  const cells = ownCells(useCollection(resource, filter).items[0]);
+  const cells = ownCells(useCollection(resource, { ...named(route), asTable: true }).items[0]);
   const facts = Object.fromEntries(cells.map((cell) => [cell.column.name, show(cell)]));
   return <Detail {...{ resource, route }} section={route.page} title={route.page} view={() => ({ facts })} />;
 }

@@ -1,12 +1,16 @@
 // Pod networks, and the address pools of LoadBalancer Services.
 
 import { useCollection } from "../api/collection";
+import { useProblems } from "../api/diagnosis";
 import { ADDRESS_POOLS, NETWORKS } from "../api/resources";
 import type { AddressPool, Network } from "../api/types";
 import { Page } from "../ui/basics";
+import { problemColumn } from "../ui/Causes";
 import { AGE, byUid, NAME, Table } from "../ui/Table";
 
 export function NetworksPage() {
+  const pools = useCollection(ADDRESS_POOLS);
+  const problems = useProblems("");
   return (
     <Page title="Networks">
       <Table<Network>
@@ -25,14 +29,19 @@ export function NetworksPage() {
       <Table<AddressPool>
         noun="address pools"
         title="Load balancer address pools"
-        source={useCollection(ADDRESS_POOLS)}
+        source={pools}
         rowKey={byUid}
         hint={
           <>
             Add one with <code>skein address-pool add</code>.
           </>
         }
-        columns={[NAME, { title: "Addresses", essential: true, value: ({ spec }) => spec.addresses.join(", ") }, AGE]}
+        columns={[
+          NAME,
+          problemColumn(problems, pools.items),
+          { title: "Addresses", essential: true, value: ({ spec }) => spec.addresses.join(", ") },
+          AGE,
+        ]}
       />
     </Page>
   );

@@ -49,6 +49,7 @@ export function OverviewPage() {
   const knownNodes = nodes.filter(({ node, member }) => node ?? member);
   const podMetrics = usePodMetrics(namespace);
   const measured = pods.items.filter(({ metadata }) => podMetrics.find(metadata));
+  const asKnown = (word: string) => (problems.isStale ? `were ${word}` : word);
   return (
     <Page title="Overview">
       <div class="tiles">
@@ -56,7 +57,7 @@ export function OverviewPage() {
           <Tile
             title="Nodes"
             link="#/nodes"
-            word="healthy"
+            word={asKnown("healthy")}
             total={knownNodes.length}
             bad={knownNodes.filter(({ health }) => isUnhealthy(health)).length}
           />
@@ -65,14 +66,14 @@ export function OverviewPage() {
         <Tile
           title="Workloads"
           link="#/workloads"
-          word="healthy"
+          word={asKnown("healthy")}
           total={workloads.items.length}
           bad={workloads.items.map((workload) => workloadHealth(workload, problems)).filter(isUnhealthy).length}
         />
         <Tile
           title="Pods"
           link="#/pods"
-          word="ready"
+          word={asKnown("ready")}
           total={active.length}
           bad={active.filter(({ tone }) => tone !== "good").length}
         />

@@ -3,10 +3,10 @@
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import { useAllowed } from "../api/access";
-import { objectPath, PODS } from "../api/resources";
+import { PODS } from "../api/resources";
 import type { Container, ContainerStatus, Pod } from "../api/types";
 import { quantity, shortImage } from "../model/format";
-import { containerState, controllerOf, podState, restarts } from "../model/health";
+import { containerState, podState, restarts } from "../model/health";
 import type { Route } from "../router";
 import { Action, change, FORBIDDEN } from "../ui/Action";
 import { Link } from "../ui/basics";
@@ -60,12 +60,7 @@ export function PodPage(route: Route) {
       pod.spec.volumes?.flatMap(({ persistentVolumeClaim }) => persistentVolumeClaim?.claimName ?? []) ?? [];
     return {
       state: podState(pod),
-      actions: (
-        <>
-          {pod.metadata.annotations?.["skein.dev/container"] === "true" && <StartOrStop pod={pod} />}
-          <Delete pod={pod} />
-        </>
-      ),
+      actions: pod.metadata.annotations?.["skein.dev/container"] === "true" && <StartOrStop pod={pod} />,
       facts: {
         Node: pod.spec.nodeName && <Link kind="Node" name={pod.spec.nodeName} />,
         Address: pod.status?.podIP,
@@ -145,24 +140,6 @@ function StartOrStop({ pod }: { pod: Pod }) {
   ) : (
     <Action key="stop" label="Stop" title={`Stop ${name}?`} obstacle={obstacle} run={run("stop", "Stopping")}>
       <p>It gets its stop signal, and is killed after its grace period. Its files and logs are kept.</p>
-    </Action>
-  );
-}
-
-function Delete({ pod }: { pod: Pod }) {
-  const { name, uid } = pod.metadata;
-  const owner = controllerOf(pod);
-  const run = () =>
-    change(objectPath(PODS, pod), { method: "DELETE", body: { preconditions: { uid } } }, `Deleting ${name}.`);
-  return (
-    <Action
-      label="Delete"
-      title={`Delete ${name}?`}
-      danger
-      obstacle={!useAllowed("delete", PODS, pod) && FORBIDDEN}
-      run={run}
-    >
-      <p>{owner ? `Its ${owner.kind} may replace it.` : "It has no controller, so nothing will replace it."}</p>
     </Action>
   );
 }

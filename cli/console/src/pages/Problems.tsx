@@ -1,10 +1,10 @@
 // What is wrong in the cluster, causes before their effects.
 
 import { cluster } from "../api/connection";
-import { type Diagnosis, keyOf, type Subject, useProblems } from "../api/diagnosis";
-import { clusterWarnings } from "../model/cluster";
+import { CLUSTER, type Diagnosis, isBuiltIn, keyOf, type Subject, useProblems } from "../api/diagnosis";
+import { listsClusterProblems, statusProblems } from "../model/cluster";
 import { number } from "../model/format";
-import { diagnosed, isUnhealthy, UNKNOWN } from "../model/health";
+import { diagnosed, isUnhealthy, severity, UNKNOWN } from "../model/health";
 import { href, scope } from "../router";
 import { useStore } from "../store";
 import { Badge, Card, Link, Note, Page, Prose } from "../ui/basics";
@@ -27,7 +27,7 @@ const titleOf = ({ kind, namespace, name }: Subject) => `${kind} ${namespace ? `
 function fold(diagnoses: Diagnosis[]): Problem[] {
   const causesOf = ({ causes }: Diagnosis) =>
     causes.map(({ reason, message, chain }) => [reason, message, ...chain.slice(-1).map(keyOf)].join()).join();
-  const depthOf = ({ object }: Diagnosis) => ROUTING_KINDS.indexOf(object.kind);
+  const depthOf = ({ object }: Diagnosis) => ROUTING_KINDS.findIndex((kind) => isBuiltIn(object, kind));
 
   const problems = diagnoses.map((diagnosis): Problem => ({ ...diagnosis, effects: [] }));
   const origins = new Map<string, Problem>();
@@ -36,7 +36,7 @@ function fold(diagnoses: Diagnosis[]): Problem[] {
     const origin = origins.get(causesOf(problem));
     if (!origin) {
       origins.set(causesOf(problem), problem);
-    } else if (depthOf(problem) >= 0) {
+    } else if (depthOf(problem) >= 0 && problem.causes.length > 0) {
       origin.effects.push(problem.object);
       folded.add(problem);
     }
@@ -45,14 +45,33 @@ function fold(diagnoses: Diagnosis[]): Problem[] {
   return problems.filter((problem) => !folded.has(problem));
 }
 
-/** The faults in a namespace, and those of nodes if the user may see them. */
+/** A lost quorum makes everything else uncertain, and a failed node is the usual reason for the rest. */
+function rankOf(diagnosis: Diagnosis) {
+  if (diagnosis.causes[0]?.reason === "NoQuorum") return -2;
+  return isBuiltIn(diagnosis.object, "Node") ? -1 : severity(diagnosed(UNKNOWN, diagnosis));
+}
+
+/** The faults in a namespace, and those of the nodes and the cluster if the user may see them. */
 function useFaults(namespace: string) {
   const own = useProblems(namespace);
   const everywhere = useProblems("");
-  const nodes = everywhere.all.filter(({ object }) => object.kind === "Node");
-  const others = own.all.filter(({ object }) => object.kind !== "Node");
-  const faults = [...nodes, ...others].filter((diagnosis) => isUnhealthy(diagnosed(UNKNOWN, diagnosis)));
-  return { ...own, items: fold(faults) };
+  const status = useStore(cluster);
+
+  const shared = everywhere.all.filter(({ object }) => isBuiltIn(object, "Node") || isBuiltIn(object, CLUSTER));
+  const isListed = status && everywhere.state === "live" && listsClusterProblems(status);
+  const fallback = status && !isListed && everywhere.state !== "loading" ? statusProblems(status) : [];
+  const ownKeys = new Set(own.all.map(({ object }) => keyOf(object)));
+  const sharedKeys = new Set(shared.map(({ object }) => keyOf(object)));
+  const others = [...shared, ...fallback.filter(({ object }) => !sharedKeys.has(keyOf(object)))];
+
+  const all = [...own.all, ...others.filter(({ object }) => !ownKeys.has(keyOf(object)))];
+  const faults = all.filter((diagnosis) => isUnhealthy(diagnosed(UNKNOWN, diagnosis)));
+  const items = fold(faults.sort((a, b) => rankOf(a) - rankOf(b)));
+
+  // Only a current list can show that there are no problems.
+  if (own.isStale || everywhere.isStale)
+    return { ...own, items, state: "failed" as const, note: own.note ?? everywhere.note };
+  return { ...own, items, state: everywhere.state === "loading" ? everywhere.state : own.state };
 }
 
 function Effects({ effects }: Problem) {
@@ -72,34 +91,10 @@ function Effects({ effects }: Problem) {
   );
 }
 
-function Warnings() {
-  const status = useStore(cluster);
-  return (
-    <>
-      {(status ? clusterWarnings(status) : []).map(({ subject, link, tone, label, reason = "" }) => (
-        <li key={label}>
-          <div class="title">
-            {link ? <a href={link}>{subject}</a> : <strong>{subject}</strong>}
-            <Badge tone={tone} label={label} />
-          </div>
-          <p>
-            <Prose text={reason} />
-          </p>
-        </li>
-      ))}
-    </>
-  );
-}
-
-function useWarningCount() {
-  const status = useStore(cluster);
-  return status ? clusterWarnings(status).length : 0;
-}
-
 function Entry(problem: Problem) {
   const { object, causes } = problem;
-  const link = href(object.kind, object);
-  const { tone, label } = diagnosed(UNKNOWN, problem);
+  const link = href(object, object);
+  const { tone, label, reason = "" } = diagnosed(UNKNOWN, problem);
   return (
     <li>
       <div class="title">
@@ -107,7 +102,9 @@ function Entry(problem: Problem) {
         <Badge tone={tone} label={label} />
         {causes.length > 1 && <span class="muted">{causes.length} causes</span>}
       </div>
-      <p>{causes[0]?.message}</p>
+      <p>
+        <Prose text={reason} />
+      </p>
       <Effects {...problem} />
     </li>
   );
@@ -116,29 +113,22 @@ function Entry(problem: Problem) {
 /** The worst problems, for the overview. Their remedies are on the other pages. */
 export function ProblemsCard({ namespace }: { namespace: string }) {
   const { items, omitted, state, note } = useFaults(namespace);
-  const total = items.length + useWarningCount();
+  const total = items.length;
   const all = total > 0 && (
     <a class="count" href="#/problems">
       {items.length > SHOWN_PROBLEMS ? `All ${number(total)}${omitted ? "+" : ""} problems` : "Show remedies"}
     </a>
   );
 
-  // A failed node is the usual reason for the cluster's warnings.
-  const entries = (ofNodes: boolean) =>
-    items
-      .slice(0, SHOWN_PROBLEMS)
-      .filter(({ object }) => (object.kind === "Node") === ofNodes)
-      .map((problem) => <Entry key={keyOf(problem.object)} {...problem} />);
-
   return (
     <Card title="Problems" aside={all}>
-      {note && <Note>{note}</Note>}
+      {note && <Note tone={state === "failed" ? "warn" : "idle"}>{note}</Note>}
       {total === 0 && state === "loading" && <p class="empty">Loading…</p>}
       {total === 0 && state === "live" && <Note tone="good">No problems found.</Note>}
       <ul class="feed">
-        {entries(true)}
-        <Warnings />
-        {entries(false)}
+        {items.slice(0, SHOWN_PROBLEMS).map((problem) => (
+          <Entry key={keyOf(problem.object)} {...problem} />
+        ))}
       </ul>
     </Card>
   );
@@ -150,6 +140,7 @@ export function ProblemsPage() {
   const positions = new Map(items.map((problem, index) => [problem, index]));
   const details = (problem: Problem) => (
     <>
+      {problem.causes.length === 0 && <p>{problem.summary}</p>}
       {problem.causes.map((cause, index) => (
         <CauseText key={index} {...cause} />
       ))}
@@ -159,13 +150,6 @@ export function ProblemsPage() {
 
   return (
     <Page title="Problems">
-      {useWarningCount() > 0 && (
-        <Card title="Cluster">
-          <ul class="feed">
-            <Warnings />
-          </ul>
-        </Card>
-      )}
       {omitted > 0 && (
         <Note>{`${number(omitted)} more are not shown.${namespace ? "" : " Choose a namespace above."}`}</Note>
       )}

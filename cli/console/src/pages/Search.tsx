@@ -3,7 +3,7 @@
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { useAllowed } from "../api/access";
 import { useCollections } from "../api/collection";
-import { customKinds, definitionName } from "../api/discovery";
+import { qualifiedName, servedKinds } from "../api/discovery";
 import {
   CLAIMS,
   CONFIG_MAPS,
@@ -15,11 +15,12 @@ import {
   SERVICES,
   WORKLOADS,
 } from "../api/resources";
-import type { ApiObject } from "../api/types";
+import type { ApiObject, GatewayRoute } from "../api/types";
 import { compare, number } from "../model/format";
 import { href, scope } from "../router";
 import { useStore } from "../store";
 import { Icon } from "../ui/Icon";
+import { useRouteKinds } from "./Routes";
 import { STACK, stackHref } from "./Stacks";
 
 const SHOWN_RESULTS = 50;
@@ -62,6 +63,13 @@ function destinationsOf(objects: ApiObject[]) {
   return [...stacks.values(), ...found];
 }
 
+function routeDestination(route: GatewayRoute): Destination {
+  const { kind, metadata, spec } = route;
+  const { namespace, name, labels = {} } = metadata;
+  const details = [...(spec?.hostnames ?? []), ...Object.entries(labels).map((pair) => pair.join("="))];
+  return { kind, name, namespace, details, address: href(route, metadata) ?? "" };
+}
+
 /** Those that contain every word, best first, each with the details that matched. */
 function search(destinations: Destination[], words: string[]) {
   const matches = destinations.flatMap((destination) => {
@@ -87,11 +95,15 @@ function SearchDialog({ pages, onClose }: { pages: Destination[]; onClose: () =>
   const selected = useStore(scope);
   const namespace = useAllowed("list", PODS, { metadata: {} }) ? "" : selected;
   const { items, state } = useCollections(KINDS, { namespace, asTable: true });
-  const kinds = useStore(customKinds).items;
+  // Whole objects, because a definition need not print the hosts.
+  const routes = useCollections(useRouteKinds(), { namespace });
+  const kinds = useStore(servedKinds).items;
   const destinations = useMemo(() => {
-    const definitions = kinds.map(definitionName).map((name) => ({ kind: "Custom kind", name, address: `#/${name}` }));
-    return [...pages, ...destinationsOf(items), ...definitions];
-  }, [pages, items, kinds]);
+    const lists = kinds.map(qualifiedName).map((name) => ({ kind: "Kind", name, address: `#/${name}` }));
+    const newLists = lists.filter(({ address }) => !pages.some((page) => page.address === address));
+    return [...pages, ...destinationsOf(items), ...routes.items.map(routeDestination), ...newLists];
+  }, [pages, items, routes.items, kinds]);
+  const states = [state, routes.state];
 
   const words = query.toLowerCase().split(/\s+/).filter(Boolean);
   const matches = words.length > 0 ? search(destinations, words) : [];
@@ -115,12 +127,12 @@ function SearchDialog({ pages, onClose }: { pages: Destination[]; onClose: () =>
   };
 
   const summary = [
-    state === "loading" && "Loading…",
-    words.length > 0 && state !== "loading" && matches.length === 0 && "Nothing matches.",
+    states.includes("loading") && "Loading…",
+    words.length > 0 && !states.includes("loading") && matches.length === 0 && "Nothing matches.",
     matches.length > shown.length && `The first ${shown.length} of ${number(matches.length)} matches.`,
     namespace ? `Searches the namespace ${namespace}.` : "Searches all namespaces.",
-    state === "forbidden" && "Kinds that you may not list are left out.",
-    state === "failed" && "Some kinds could not be read.",
+    states.includes("forbidden") && "Kinds that you may not list are left out.",
+    states.includes("failed") && "Some kinds could not be read.",
   ];
 
   return (

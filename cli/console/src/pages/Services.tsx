@@ -36,7 +36,7 @@ function addresses(service: Service) {
   );
 }
 
-export function ports({ spec }: Service) {
+function ports({ spec }: Service) {
   return (
     spec.ports
       ?.map(({ port, nodePort, protocol = "TCP" }) => `${port}${nodePort ? `:${nodePort}` : ""}/${protocol}`)

@@ -1,7 +1,10 @@
 // Stacks, which are the objects with one value of a label, and the page of one.
 
+import { useState } from "preact/hooks";
+import { useAllowed } from "../api/access";
 import { type Snapshot, useCollection, useCollections } from "../api/collection";
 import { type Problems, useProblems } from "../api/diagnosis";
+import { request } from "../api/http";
 import { total } from "../api/metrics";
 import { CLAIMS, DAEMON_SETS, DEPLOYMENTS, JOBS, PODS, SERVICES } from "../api/resources";
 import type { Service, Workload } from "../api/types";
@@ -9,19 +12,21 @@ import { compare, groupBy } from "../model/format";
 import { type Health, progress, severity } from "../model/health";
 import { type Route, scope } from "../router";
 import { useStore } from "../store";
-import { Link, Meter, Note, Page, Tabs } from "../ui/basics";
+import { Action, FORBIDDEN, toast } from "../ui/Action";
+import { Card, Link, Meter, Note, Page, Prose, Tabs, withoutEscapes } from "../ui/basics";
 import { ProblemsNote } from "../ui/Causes";
 import { usageColumns } from "../ui/Gauge";
 import { ageColumn, byUid, NAME, statusColumn, Table } from "../ui/Table";
 import { MergedLogs } from "./MergedLogs";
 import { SelectedPods } from "./Pods";
-import { ports } from "./Services";
 import { Claims } from "./Volumes";
 import { useWorkloadUsage, workloadColumns, workloadHealth } from "./Workloads";
 
 export const STACK = "skein.dev/stack";
 const SERVICE = "skein.dev/service";
 const KINDS = [DEPLOYMENTS, DAEMON_SETS, JOBS];
+/** A removal waits until the stack's pods have left its networks. */
+const REMOVAL_TIMEOUT_MS = 600_000;
 
 interface Stack {
   namespace: string;
@@ -106,20 +111,30 @@ interface Members {
   labelSelector: string;
 }
 
+/** As `skein stack services` prints them. `*:` marks a port that every node publishes. */
+function publishedPorts(workload: Workload, service?: Service) {
+  const onAllNodes = (service?.spec.ports ?? []).flatMap(({ nodePort, port, targetPort = port, protocol = "TCP" }) =>
+    nodePort ? `*:${nodePort}->${targetPort}/${protocol.toLowerCase()}` : [],
+  );
+  const onItsNodes = (workload.spec.template?.spec.containers[0]?.ports ?? []).flatMap(
+    ({ hostPort, containerPort, protocol = "TCP" }) =>
+      hostPort ? `${hostPort}->${containerPort}/${protocol.toLowerCase()}` : [],
+  );
+  return [...onAllNodes, ...onItsNodes].join(", ");
+}
+
 function Services({ members, workloads }: { members: Members; workloads: Snapshot<Workload> }) {
   const problems = useProblems(members.namespace);
   const usageOf = useWorkloadUsage(members.namespace);
   const services = useCollection(SERVICES, members).items;
   const claims = useCollection(CLAIMS, members);
   const serviceFor = (workload: Workload) => services.find(({ metadata }) => metadata.name === workload.metadata.name);
-  const portsLink = (service?: Service) =>
-    service && ports(service) ? (
-      <Link kind={SERVICES.kind} {...service.metadata}>
-        {ports(service)}
-      </Link>
-    ) : (
-      "–"
-    );
+  const portsOf = (workload: Workload) => publishedPorts(workload, serviceFor(workload));
+  const portsLink = (workload: Workload) => (
+    <Link kind={SERVICES.kind} {...(portsOf(workload) ? serviceFor(workload)?.metadata : {})}>
+      {portsOf(workload) || "–"}
+    </Link>
+  );
 
   return (
     <>
@@ -140,7 +155,7 @@ function Services({ members, workloads }: { members: Members; workloads: Snapsho
               </Link>
             ),
           },
-          { title: "Ports", width: 9.5, value: () => "", render: (workload) => portsLink(serviceFor(workload)) },
+          { title: "Ports", width: 11, value: portsOf, render: portsLink },
           ...workloadColumns(problems, usageOf),
         ]}
       />
@@ -154,10 +169,46 @@ function StackLogs({ name, members }: { name: string; members: Members }) {
   return <MergedLogs owner={name} pods={useCollection(PODS, members)} />;
 }
 
+interface RemoveProps {
+  namespace: string;
+  name: string;
+  /** Receives what the command has printed. */
+  onRemoved: (lines: string[]) => void;
+}
+
+function Remove({ namespace, name, onRemoved }: RemoveProps) {
+  const obstacle = !useAllowed("delete", DEPLOYMENTS, { metadata: { namespace } }) && FORBIDDEN;
+  const run = async () => {
+    const options = { method: "DELETE", timeoutMs: REMOVAL_TIMEOUT_MS };
+    onRemoved(await request<string[]>(`/console/stacks/${namespace}/${name}`, options));
+    toast("good", `Removed ${name}.`);
+  };
+  return (
+    <Action label="Remove" title={`Remove stack ${namespace}/${name}?`} danger obstacle={obstacle} run={run}>
+      <p>Its services, Secrets, ConfigMaps and networks are deleted. Its volumes are kept.</p>
+    </Action>
+  );
+}
+
+function Removal({ lines }: { lines: string[] }) {
+  return (
+    <Card title="Removed">
+      <ul class="feed">
+        {lines.map((line, index) => (
+          <li key={index}>
+            <Prose text={withoutEscapes(line)} />
+          </li>
+        ))}
+      </ul>
+    </Card>
+  );
+}
+
 export function StackPage({ namespace, name, tab }: Route) {
   const members = { namespace, labelSelector: `${STACK}=${name}` };
   const workloads = useCollections(KINDS, members);
   const health = stackHealth(workloads.items, useProblems(namespace));
+  const [removal, setRemoval] = useState<string[]>();
   const trail = (
     <>
       <a href="#/stacks">Stacks</a> / {namespace}
@@ -165,9 +216,18 @@ export function StackPage({ namespace, name, tab }: Route) {
   );
 
   return (
-    <Page title={name} trail={trail} health={health}>
+    <Page
+      title={name}
+      trail={trail}
+      health={health}
+      actions={workloads.items.length > 0 && <Remove {...{ namespace, name }} onRemoved={setRemoval} />}
+    >
       {workloads.state === "live" && workloads.items.length === 0 ? (
-        <Note>This stack does not exist.</Note>
+        removal ? (
+          <Removal lines={removal} />
+        ) : (
+          <Note>This stack does not exist.</Note>
+        )
       ) : (
         <Tabs
           address={stackHref(namespace, name)}

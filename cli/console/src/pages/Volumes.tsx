@@ -107,7 +107,8 @@ export function VolumesPage() {
   const everywhere = useProblems("");
   const volumeHealth = (volume: Volume) => {
     const claim = volume.status?.phase === "Bound" ? volume.spec.claimRef : undefined;
-    return diagnosed(stateOf(volume), claim && everywhere.find(CLAIMS.kind, claim));
+    const ofClaim = claim && everywhere.find(CLAIMS.kind, claim);
+    return diagnosed(stateOf(volume), everywhere.find(volume.kind, volume.metadata) ?? ofClaim);
   };
 
   return (

@@ -53,7 +53,6 @@ export function WorkloadPage(route: Route) {
     const stack = workload.metadata.labels?.[STACK];
     return {
       state: workloadState(workload),
-      editable: resource !== REPLICA_SETS,
       actions: rollsOut && (
         <>
           {scales && <Scale {...props} />}

@@ -13,7 +13,7 @@ import { useStore } from "../store";
 import { Meter, Page } from "../ui/basics";
 import { ProblemsNote } from "../ui/Causes";
 import { usageColumns } from "../ui/Gauge";
-import { AGE, byUid, type Column, NAME, NAMESPACE, statusColumn, Table } from "../ui/Table";
+import { AGE, byUid, type Column, NAME_AND_KIND, NAMESPACE, statusColumn, Table } from "../ui/Table";
 
 type UsageOf = (workload: Workload) => Consumption | undefined;
 
@@ -76,17 +76,6 @@ export function workloadColumns(problems: Problems, usageOf: UsageOf): Column<Wo
     AGE,
   ];
 }
-
-/** The kind is below the name, which leaves more room for both. */
-const NAME_AND_KIND: Column<Workload> = {
-  ...NAME,
-  value: ({ kind, metadata }) => `${metadata.name} ${kind}`,
-  render: (workload) => (
-    <>
-      {NAME.render?.(workload)} <small>{workload.kind}</small>
-    </>
-  ),
-};
 
 export function WorkloadsPage() {
   const namespace = useStore(scope);

@@ -1,10 +1,13 @@
 // Shows the causes in a diagnosis: what is wrong, the remedy, and the objects that lead to the fault.
 
 import type { Cause, Diagnosis, Problems, Route } from "../api/diagnosis";
+import { groupOf, refersTo } from "../api/resources";
+import type { ApiObject } from "../api/types";
 import { number } from "../model/format";
-import { toneOf } from "../model/health";
-import { Badge, Card, Link, Note, Prose } from "./basics";
-import { known, statusColumn, Table } from "./Table";
+import { diagnosed, toneOf, UNKNOWN } from "../model/health";
+import { href, resolve } from "../router";
+import { Badge, Card, Link, Note, Prose, withoutEscapes } from "./basics";
+import { type Column, known, statusColumn, Table } from "./Table";
 
 /** Says why a list may lack health and causes. */
 export function ProblemsNote({ problems: { note, omitted } }: { problems: Problems }) {
@@ -14,10 +17,28 @@ export function ProblemsNote({ problems: { note, omitted } }: { problems: Proble
   ) : null;
 }
 
+/** For any kind. A problem without a group is not about a custom object whose kind is named like a built-in one. */
+export function findProblem(problems: Problems, object: ApiObject) {
+  const { kind, metadata } = object;
+  const ungrouped = problems.find(kind, metadata);
+  const meant = ungrouped && resolve({ kind });
+  return meant && refersTo(object, meant) ? ungrouped : problems.find(kind, metadata, groupOf(object));
+}
+
+/** The status of objects that have no state of their own. The column is left out while none has a problem. */
+export function problemColumn(problems: Problems, objects: ApiObject[]): Column<ApiObject> | false {
+  const problemOf = (object: ApiObject) => findProblem(problems, object);
+  return (
+    objects.some(problemOf) && { ...statusColumn((object) => diagnosed(UNKNOWN, problemOf(object))), title: "Health" }
+  );
+}
+
 export function CauseText({ message, remedy }: Cause) {
   return (
     <>
-      <p>{message}</p>
+      <p>
+        <Prose text={message} />
+      </p>
       {remedy && (
         <p class="muted">
           <Prose text={remedy} />
@@ -41,6 +62,22 @@ function Chain({ chain }: Cause) {
   );
 }
 
+function LogExcerpt({ log }: Cause) {
+  if (!log?.lines.length) return null;
+  const { namespace, pod, container, previous, lines } = log;
+  return (
+    <figure class="excerpt">
+      <figcaption class="muted">
+        The last lines of {previous && "the previous run of "}container {container} in{" "}
+        <a href={`${href("Pod", { namespace, name: pod })}/logs`}>{pod}</a>
+      </figcaption>
+      <pre class="code wrap screen" tabIndex={0}>
+        {lines.map(withoutEscapes).join("\n")}
+      </pre>
+    </figure>
+  );
+}
+
 export function Causes({ diagnosis: { causes, summary } }: { diagnosis: Diagnosis }) {
   return (
     <Card title={causes.length > 1 ? "Causes" : "Cause"} aside={<span class="count">{summary}</span>}>
@@ -53,6 +90,7 @@ export function Causes({ diagnosis: { causes, summary } }: { diagnosis: Diagnosi
             </div>
             <CauseText {...cause} />
             <Chain {...cause} />
+            <LogExcerpt {...cause} />
           </li>
         ))}
       </ul>

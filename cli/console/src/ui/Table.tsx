@@ -175,6 +175,17 @@ export const NAME: Column<ApiObject> = {
   },
 };
 
+/** The kind is below the name, which leaves more room for both. */
+export const NAME_AND_KIND: Column<ApiObject> = {
+  ...NAME,
+  value: ({ kind, metadata }) => `${metadata.name} ${kind}`,
+  render: (object) => (
+    <>
+      {NAME.render?.(object)} <small>{object.kind}</small>
+    </>
+  ),
+};
+
 export const NAMESPACE: Column<ApiObject> = {
   title: "Namespace",
   share: 1.4,

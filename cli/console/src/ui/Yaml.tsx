@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import { stringify } from "yaml";
 import { useAllowed } from "../api/access";
 import { codeOf, messageOf } from "../api/http";
-import { objectPath, type Resource } from "../api/resources";
+import { objectPath, type Resource, supports } from "../api/resources";
 import type { ApiObject } from "../api/types";
 import { change, FORBIDDEN, toast } from "./Action";
 import { Note } from "./basics";
@@ -24,11 +24,12 @@ function highlight(line: string, index: number) {
 interface Props {
   resource: Resource;
   object: ApiObject;
-  editable?: boolean;
+  /** Keeps the draft out of the browser's storage. */
+  isSensitive?: boolean;
 }
 
-export function Yaml({ resource, object, editable }: Props) {
-  const [draft, setDraft] = useDraft(object.metadata.uid);
+export function Yaml({ resource, object, isSensitive }: Props) {
+  const [draft, setDraft] = useDraft(object.metadata.uid, isSensitive);
   const [error, setError] = useState("");
   const mayEdit = useAllowed("update", resource, object);
   const text = toYaml(object);
@@ -56,11 +57,11 @@ export function Yaml({ resource, object, editable }: Props) {
           {draft === undefined ? (
             <>
               <button onClick={() => void copy()}>Copy</button>
-              {editable && (
+              {supports(resource, "update") && (
                 <button
                   disabled={!mayEdit}
                   title={mayEdit ? undefined : FORBIDDEN}
-                  onClick={() => edit(toYaml({ ...object, status: undefined }))}
+                  onClick={() => edit(resource.hasInlineStatus ? text : toYaml({ ...object, status: undefined }))}
                 >
                   Edit
                 </button>

@@ -161,12 +161,13 @@ export function labelChips(labels: Labels = {}) {
 /** An object's name, as a link if its kind has a page. */
 export function Link({
   apiVersion,
+  group,
   kind,
   namespace,
   name,
   children,
 }: Children & KindReference & { namespace?: string; name?: string }) {
-  const address = name && href({ apiVersion, kind }, { namespace, name });
+  const address = name && href({ apiVersion, group, kind }, { namespace, name });
   return address ? <a href={address}>{children ?? name}</a> : <>{children ?? name}</>;
 }
 

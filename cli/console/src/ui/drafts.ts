@@ -19,14 +19,14 @@ function save(key: string, text?: string) {
   }
 }
 
-/** The draft, if there is one, and the function that replaces or discards it. */
-export function useDraft(key: string) {
+/** The draft, if there is one, and the function that replaces or discards it. A sensitive one stays in memory. */
+export function useDraft(key: string, isSensitive = false) {
   const store = drafts.get(key) ?? new Store(sessionStorage.getItem(storageKey(key)) ?? undefined);
   drafts.set(key, store);
 
   const set = (text?: string) => {
     store.set(text);
-    save(key, text);
+    if (!isSensitive) save(key, text);
   };
   return [useStore(store), set] as const;
 }

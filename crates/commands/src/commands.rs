@@ -12,6 +12,7 @@ mod exec;
 pub mod help;
 mod hints;
 mod kubernetes;
+mod listing;
 mod logs;
 mod manual;
 pub mod parser;
@@ -115,7 +116,7 @@ enum Command {
     /// List the resource kinds that the cluster serves.
     ApiResources(kubernetes::api_resources::ApiResources),
     /// List the API versions that the cluster serves.
-    ApiVersions,
+    ApiVersions(listing::ListOutput),
     /// Create a Service for a workload or pod.
     Expose(kubernetes::expose::Expose),
     /// Delete resources.
@@ -198,7 +199,7 @@ enum Command {
     /// Wait for containers to exit, or with --for, for a condition on resources.
     Wait(wait::Wait),
     /// List the published ports of a container.
-    Port(docker::containers::Named),
+    Port(docker::containers::Port),
     /// Show details of containers, images or volumes.
     Inspect(docker::containers::Inspect),
     /// Show the CPU and memory usage of nodes or pods, or a container's processes.
@@ -348,7 +349,7 @@ async fn dispatch(client: Client, command: Command) -> Result<ExitCode, CommandE
         Command::Create(create) => create.run(&client).await?,
         Command::Replace(replace) => replace.run(&client).await?,
         Command::ApiResources(resources) => resources.run(&client).await?,
-        Command::ApiVersions => kubernetes::api_resources::print_versions(&client).await?,
+        Command::ApiVersions(output) => kubernetes::api_resources::print_versions(&client, output).await?,
         Command::Expose(expose) => expose.run(&client).await?,
         Command::Delete(delete) => delete.run(&client).await?,
         Command::Get(get) => get.run(&client).await?,
@@ -384,7 +385,7 @@ async fn dispatch(client: Client, command: Command) -> Result<ExitCode, CommandE
         Command::Unpause(named) => named.pause(&client, false).await?,
         Command::Rm(rm) => rm.run(&client).await?,
         Command::Wait(wait) => wait.run(&client).await?,
-        Command::Port(named) => named.port(&client).await?,
+        Command::Port(port) => port.run(&client).await?,
         Command::Inspect(inspect) => inspect.run(&client).await?,
         Command::Top(top) => top.run(&client).await?,
         Command::Stats(stats) => stats.run(&client).await?,

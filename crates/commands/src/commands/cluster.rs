@@ -19,6 +19,7 @@ pub(crate) mod rebalance;
 pub(crate) mod recovery;
 mod rotation;
 pub(crate) mod snapshot;
+mod status;
 pub(crate) mod upgrade;
 pub(crate) mod users;
 
@@ -29,17 +30,20 @@ use std::process::ExitCode;
 use api::members::parse_address;
 use api::skein_v1::copies::ImageHealth;
 use api::skein_v1::{
-    self, Endpoint, InitRequest, JoinRequest, JoinToken, JoinTokenInfo, MemberStatus, RecoveryKey,
-    TimeoutFactor, VoterCount,
+    self, Endpoint, InitRequest, JoinRequest, JoinToken, JoinTokenInfo, RecoveryKey, TimeoutFactor,
+    VoterCount,
 };
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
 use super::CommandError;
 use crate::client::{Client, decode};
+use crate::commands::listing::ListOutput;
 use crate::output;
 pub use drain::{Drain, NodeNames};
 pub use node::Node;
+use status::member_table;
+pub use status::status;
 
 pub type ClusterStatus = skein_v1::ClusterStatus<ImageHealth>;
 pub type SetupResponse = skein_v1::SetupResponse<ImageHealth>;
@@ -223,12 +227,16 @@ pub enum Token {
     },
     /// List the join tokens that have not expired. The tokens themselves are not stored.
     #[command(visible_alias = "list")]
-    Ls,
+    Ls(ListOutput),
 }
 
 impl Token {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let Token::Create { no_voter } = self else { return list_tokens(client).await };
+        let no_voter = match self {
+            Token::Create { no_voter } => no_voter,
+            Token::Ls(format) => return list_tokens(client, format).await,
+        };
+
         let JoinToken { address, token } =
             client.post(&Endpoint::CreateJoinToken.with_query(&format!("noVoter={no_voter}")), &()).await?;
         print_join(&address, &token);
@@ -236,17 +244,17 @@ impl Token {
     }
 }
 
-async fn list_tokens(client: &Client) -> Result<(), CommandError> {
+async fn list_tokens(client: &Client, format: ListOutput) -> Result<(), CommandError> {
     let tokens: Vec<JoinTokenInfo> = match client.fetch(&Endpoint::ListJoinTokens.path()).await {
         Err(error) if error.code() == Some(404) => return Err(CommandError::OlderAgent),
         tokens => tokens?,
     };
 
-    let row = |JoinTokenInfo { id, expires, no_voter }| {
-        vec![id, expires.to_string(), if no_voter { "no" } else { "yes" }.to_string()]
+    let row = |JoinTokenInfo { id, expires, no_voter }: &JoinTokenInfo| {
+        vec![id.clone(), expires.to_string(), if *no_voter { "no" } else { "yes" }.to_string()]
     };
-    let rows: Vec<Vec<String>> = tokens.into_iter().map(row).collect();
-    output::print(&output::layout(&["ID", "EXPIRES", "MAY VOTE"].map(String::from), &rows));
+    let rows: Vec<Vec<String>> = tokens.iter().map(row).collect();
+    format.print(&tokens, || output::layout(&["ID", "EXPIRES", "MAY VOTE"].map(String::from), &rows));
 
     Ok(())
 }
@@ -395,171 +403,4 @@ async fn history(client: &Client, output: &super::Output) -> Result<(), CommandE
     }
 
     Ok(())
-}
-
-pub async fn status(client: &Client, output: &super::Output) -> Result<(), CommandError> {
-    let status = client.get(&Endpoint::ClusterStatus.path()).await?;
-    // Printed undecoded, to include the fields of a newer agent.
-    if let Some(format) = output.format {
-        output::raw(&if format == output::Format::Yaml {
-            output::yaml(&status)
-        } else {
-            output::json(&status)
-        });
-        return Ok(());
-    }
-
-    let status: ClusterStatus = decode(status)?;
-
-    let ClusterStatus { objects, version, network, .. } = &status;
-    println!("Cluster:   {}", status.cluster);
-    println!("Leader:    {}", status.leader.as_deref().unwrap_or("none"));
-    println!("Voters:    {}", status.voters.join(", "));
-    println!(
-        "Network:   pods {}, Services {}, VXLAN port {}",
-        network.pod_cidr, network.service_cidr, network.vxlan_port
-    );
-
-    if let Some(encryption) = &status.encryption {
-        println!("Traffic:   encryption {}", encryption::summary(encryption));
-    }
-    if status.timeout_factor > 1 {
-        println!("Timeouts:  factor {}", status.timeout_factor);
-    }
-    if let Some(address) = status.api_address.as_ref().and_then(api_address::describe) {
-        println!("API:       {address}");
-    }
-    if let Some(api) = status.api_address.as_ref().filter(|api| !api.names.is_empty()) {
-        println!("TLS SANs:  {}", api.names.join(", "));
-    }
-
-    println!("Revision:  {}", status.revision);
-    let [used_megabytes, allowed_megabytes] =
-        [objects.bytes, objects.bytes_allowed].map(|bytes| bytes as f64 / f64::from(1 << 20));
-    println!("Objects:   {}, {used_megabytes:.1} MB of {allowed_megabytes:.0}", objects.count);
-    println!(
-        "Version:   {} (this binary supports {} to {})",
-        version.cluster, version.oldest, version.newest
-    );
-    print_notes(&status);
-
-    println!();
-    output::print(&member_table(&status, None));
-    Ok(())
-}
-
-/// Prints what needs the operator's attention, and the cluster's past recoveries.
-fn print_notes(status: &ClusterStatus) {
-    let version = &status.version;
-    if !version.waits_for.is_empty() {
-        println!(
-            "Note:      the cluster version rises to {} once these nodes are upgraded: {}",
-            version.newest,
-            version.waits_for.join(", ")
-        );
-    }
-
-    if let Some(advice) = &status.advice {
-        println!("Note:      {advice}");
-    }
-
-    for member in &status.members {
-        if let Some(cause) = member.unfit_cause() {
-            println!("Note:      {} is unfit: {}", member.name, cause.message());
-        }
-        if let Some(failure) = &member.start_failure {
-            println!("Note:      {} cannot start pods: {}", member.name, output::one_line(failure));
-        }
-    }
-
-    for MemberStatus { name, .. } in status.members.iter().filter(|member| member.network_blocked) {
-        println!(
-            "Note:      a firewall on {name} drops pod traffic: 'skein doctor' prints the command that allows it"
-        );
-    }
-
-    for MemberStatus { name, .. } in status.members.iter().filter(|member| member.peers_unreachable) {
-        println!(
-            "Note:      {name} cannot reach some nodes: see PeersUnreachable in 'skein describe node {name}'"
-        );
-    }
-
-    for MemberStatus { name, clock_problem, .. } in &status.members {
-        if let Some(problem) = clock_problem {
-            println!("Note:      {name}: {}", output::one_line(problem));
-        }
-    }
-
-    for wait in status.encryption.iter().flat_map(|encryption| &encryption.waits_for) {
-        println!("Note:      encryption is waiting for {}: {}", wait.node, wait.reason);
-    }
-
-    if status.keyring.rotation.is_some() {
-        println!("Note:      a key rotation is unfinished: see 'skein cluster rotate --status'");
-    }
-
-    if let Some(note) = &status.keyring.note {
-        println!("Note:      {note}");
-    }
-
-    for note in status.access_control.iter().flat_map(|access| access.notes()) {
-        println!("Note:      {note}");
-    }
-
-    for credential in &status.expiring_credentials {
-        println!("Note:      {}", output::one_line(&credential.note));
-    }
-
-    for note in status.backups.iter().flat_map(|backups| &backups.notes) {
-        println!("Note:      {note}");
-    }
-
-    for (note, _) in status.images.notes() {
-        println!("Note:      {note}");
-    }
-
-    for volume in &status.unhealthy_volumes {
-        let problems: String = volume.problems.iter().map(|problem| format!("; {problem}")).collect();
-        println!("Volume:    {}: {}{}", volume.name, volume.status, output::one_line(&problems));
-    }
-
-    for recovery in &status.recoveries {
-        println!("Recovered: {}", recovery::format_recovery(recovery));
-    }
-
-    if status.eviction_paused {
-        println!(
-            "Note:      eviction is paused because too many nodes failed at once: pods are not replaced until nodes return or you run 'skein node confirm-dead'"
-        );
-    }
-}
-
-/// The table of members. With the list of Nodes, it also shows the build that each one runs.
-fn member_table(status: &ClusterStatus, nodes: Option<&Value>) -> String {
-    let mut headers = ["NAME", "STATE", "ROLE", "ADDRESS", "PODS"].map(String::from).to_vec();
-    if nodes.is_some() {
-        headers.extend(["VERSION", "COMMIT"].map(String::from));
-    }
-
-    let rows = status.members.iter().map(|member| {
-        let mut state =
-            format!("{}{}", member.state.as_str(), if member.disk_full { ", disk full" } else { "" });
-        if let Some(reason) = &member.unfit {
-            state += &format!(", unfit ({reason})");
-        }
-        if member.start_failure.is_some() {
-            state += ", cannot start pods";
-        }
-
-        let mut row = [member.name.as_str(), &state, member.role.as_str(), &member.address, &member.pod_cidr]
-            .map(String::from)
-            .to_vec();
-        if let Some(nodes) = nodes {
-            row.extend(node::build_of(nodes, &member.name));
-        }
-
-        row
-    });
-
-    output::layout(&headers, &rows.collect::<Vec<_>>())
 }

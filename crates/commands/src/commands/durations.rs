@@ -13,6 +13,16 @@ pub fn seconds(text: &str) -> Result<u64, String> {
     Ok(whole_seconds + u64::from(span.subsec_nanos() > 0))
 }
 
+/// The same as [`seconds`], for a field of 32 bits.
+pub fn short_seconds(text: &str) -> Result<u32, String> {
+    u32::try_from(seconds(text)?).map_err(|_| "the duration is too long".into())
+}
+
+/// The same as [`seconds`], or a negative number, with which Docker's flags mean no limit.
+pub fn signed_seconds(text: &str) -> Result<i64, String> {
+    text.parse().or_else(|_| i64::try_from(seconds(text)?).map_err(|_| "the duration is too long".into()))
+}
+
 /// The same as [`seconds`], with longer examples in its error.
 pub fn lifetime(text: &str) -> Result<u64, String> {
     seconds(text).map_err(|_| "expected a duration such as 90m, 8h or 30d".into())
@@ -20,7 +30,14 @@ pub fn lifetime(text: &str) -> Result<u64, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{lifetime, seconds};
+    use super::*;
+
+    #[test]
+    fn narrower_types_keep_their_ranges() {
+        assert_eq!(["-1", "10", "2m"].map(signed_seconds), [Ok(-1), Ok(10), Ok(120)]);
+        assert_eq!(["4294967295", "2m"].map(short_seconds), [Ok(u32::MAX), Ok(120)]);
+        assert!(short_seconds("4294967296").is_err() && signed_seconds("9223372036854775808").is_err());
+    }
 
     #[test]
     fn timeouts_and_lifetimes_share_one_grammar() {

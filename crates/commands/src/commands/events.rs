@@ -5,12 +5,13 @@ use api::typed::OwnerReference;
 use clap::Args;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::docker::containers::explain_unknown_route;
 use super::docker::template::Template;
 use super::kubernetes::get::with_rows;
 use super::kubernetes::resources;
+use super::listing::{ListOutput, print_json};
 use super::{CommandError, Scope};
 use crate::client::{Client, Lines, escape};
 use crate::output;
@@ -29,6 +30,8 @@ pub struct Events {
     #[arg(value_name = "KIND/NAME", long = "for", conflicts_with = "Docker")]
     of: Option<String>,
     #[command(flatten)]
+    output: ListOutput,
+    #[command(flatten)]
     docker: Docker,
 }
 
@@ -45,7 +48,7 @@ struct Docker {
     #[arg(long, value_name = "TIME", value_parser = time)]
     until: Option<Timestamp>,
     /// Print each event as 'json' or with a Go template.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "output")]
     format: Option<String>,
 }
 
@@ -53,7 +56,8 @@ impl Events {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let namespace = (!self.all_namespaces).then_some(self.scope.namespace.as_str());
         if self.docker != Docker::default() {
-            return self.docker.follow(client, namespace).await;
+            let format = self.output.is_json().then(|| "json".into()).or(self.docker.format);
+            return Docker { format, ..self.docker }.follow(client, namespace).await;
         }
 
         let kind = resources::kind("events")?;
@@ -80,7 +84,14 @@ impl Events {
         }
 
         sort_by_time(&mut table);
-        output::print(&output::table(&table, false, self.all_namespaces));
+        if self.output.is_json() {
+            let items: Vec<&Value> =
+                table["rows"].as_array().into_iter().flatten().map(|row| &row["object"]).collect();
+            print_json(&json!({"apiVersion": "v1", "kind": "List", "items": items}));
+        } else {
+            output::print(&output::table(&table, false, self.all_namespaces));
+        }
+
         Ok(())
     }
 }

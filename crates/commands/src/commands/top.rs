@@ -10,10 +10,11 @@ use api::quantity::Quantity;
 use api::skein_v1::{Endpoint, ResourceUsage};
 use clap::{Args, ValueEnum};
 use futures_util::{StreamExt, stream};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::docker::containers;
 use super::kubernetes::resources;
+use super::listing::{ListOutput, print_json};
 use super::{CommandError, Scope};
 use crate::client::{Client, escape};
 use crate::output;
@@ -44,8 +45,10 @@ pub struct Top {
     #[arg(long, value_enum)]
     sort_by: Option<Figure>,
     /// Do not print column headers.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "output")]
     no_headers: bool,
+    #[command(flatten)]
+    output: ListOutput,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -62,6 +65,8 @@ struct Usage {
 
 struct Row {
     names: Vec<String>,
+    /// The fields that name it in JSON.
+    subject: Value,
     /// The routes whose usage adds up to this row.
     paths: Vec<String>,
     /// A node's capacity.
@@ -74,7 +79,12 @@ impl Top {
         match (kind.filter(|kind| ["Node", "Pod"].contains(&kind.kind)), self.words.as_slice()) {
             (Some(kind), [_, names @ ..]) => self.show(client, kind, names).await,
             (_, [name]) => {
-                containers::Top { container: name.clone(), namespace: self.scope.namespace }.run(client).await
+                let top = containers::Top {
+                    container: name.clone(),
+                    namespace: self.scope.namespace,
+                    output: self.output,
+                };
+                top.run(client).await
             }
             _ => Err(CommandError::Failed(
                 "use 'skein top nodes', 'skein top pods' or 'skein top CONTAINER'".into(),
@@ -93,7 +103,7 @@ impl Top {
             (headers.map(String::from).into(), objects.iter().map(node_row).collect())
         };
 
-        if rows.is_empty() {
+        if rows.is_empty() && !self.output.is_json() {
             eprintln!("No matching {0} are running: list them with 'skein get {0} -A'.", kind.plural);
             return Ok(());
         }
@@ -106,6 +116,11 @@ impl Top {
                 Figure::Memory => usage.memory_bytes,
             }))
         });
+
+        if self.output.is_json() {
+            print_json(&measurements.iter().map(|(usage, row)| entry(row, *usage)).collect::<Vec<_>>());
+            return Ok(());
+        }
 
         let rows: Vec<Vec<String>> = measurements.into_iter().map(|(usage, row)| cells(row, usage)).collect();
         let text = output::layout(&headers, &rows);
@@ -157,6 +172,7 @@ impl Top {
         };
         let row = |group: &[&str]| Row {
             names: self.names(namespace, name, &group.concat()),
+            subject: json!({"namespace": namespace, "name": name, "containers": group}),
             paths: group.iter().map(path).collect(),
             capacity: None,
         };
@@ -176,7 +192,12 @@ fn node_row(node: &Value) -> Row {
         cpu_millis: capacity(node, "cpu").millis().unsigned_abs(),
         memory_bytes: capacity(node, "memory").units().unsigned_abs(),
     };
-    Row { names: vec![name.into()], paths: vec![Endpoint::NodeUsage(name).path()], capacity: Some(total) }
+    Row {
+        names: vec![name.into()],
+        subject: json!({"name": name}),
+        paths: vec![Endpoint::NodeUsage(name).path()],
+        capacity: Some(total),
+    }
 }
 
 /// `None` if the node does not respond.
@@ -199,6 +220,18 @@ async fn measure(client: &Client, paths: &[String]) -> Option<Usage> {
     let (ended_at, after_ns, memory_bytes) = sample().await?;
     let elapsed_us = u64::try_from(ended_at.duration_since(started_at).as_micros()).ok()?;
     Some(Usage { cpu_millis: after_ns.saturating_sub(before_ns).checked_div(elapsed_us)?, memory_bytes })
+}
+
+/// The figures are null if the node does not respond.
+fn entry(row: &Row, usage: Option<Usage>) -> Value {
+    let mut entry = row.subject.clone();
+    entry["cpuMillis"] = json!(usage.map(|usage| usage.cpu_millis));
+    entry["memoryBytes"] = json!(usage.map(|usage| usage.memory_bytes));
+
+    if let Some(total) = row.capacity {
+        entry["capacity"] = json!({"cpuMillis": total.cpu_millis, "memoryBytes": total.memory_bytes});
+    }
+    entry
 }
 
 fn cells(row: Row, usage: Option<Usage>) -> Vec<String> {

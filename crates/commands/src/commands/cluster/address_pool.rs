@@ -12,6 +12,7 @@ use serde_json::json;
 use crate::client::Client;
 use crate::commands::CommandError;
 use crate::commands::kubernetes::resources;
+use crate::commands::listing::ListOutput;
 use crate::output;
 
 #[derive(Debug, Subcommand)]
@@ -32,7 +33,7 @@ pub enum AddressPool {
     },
     /// List pools, and the Service and node of each allocated address.
     #[command(visible_alias = "list")]
-    Ls,
+    Ls(ListOutput),
     /// Remove pools that have no allocated addresses.
     #[command(visible_alias = "remove")]
     Rm {
@@ -49,7 +50,7 @@ impl AddressPool {
                 let mode = if routed { Mode::Routed } else { Mode::Arp };
                 add(client, &addresses, name, mode).await
             }
-            AddressPool::Ls => list(client).await,
+            AddressPool::Ls(format) => list(client, format).await,
             AddressPool::Rm { names } => {
                 let pools = resources::all(client, "addresspools").await?;
                 for name in &names {
@@ -108,12 +109,14 @@ async fn add(
     Ok(())
 }
 
-async fn list(client: &Client) -> Result<(), CommandError> {
+async fn list(client: &Client, format: ListOutput) -> Result<(), CommandError> {
     let pools = resources::all(client, "addresspools").await?;
     let services = resources::all(client, "services").await?;
+
     let mut rows = Vec::new();
+    let mut entries = Vec::new();
     for pool in &pools {
-        let mut allocations = services.iter().filter_map(|service| {
+        let allocations = services.iter().filter_map(|service| {
             let (address, holder) = balancer::assigned_address(service)?;
             let is_in_pool = balancer::ranges(pool).any(|range| range.contains(&address));
             is_in_pool.then(|| {
@@ -124,17 +127,22 @@ async fn list(client: &Client) -> Result<(), CommandError> {
         let addresses: Vec<&str> =
             pool.list("/spec/addresses").iter().filter_map(|range| range.as_str()).collect();
         let pool_columns = [pool.name().to_string(), addresses.join(",")];
-        let mode_column = [Mode::of(pool).map_or("", Mode::as_str).to_string()];
-        let row = |allocation: [String; 3]| [&pool_columns[..], &allocation, &mode_column].concat();
+        let mode = Mode::of(pool).map_or("", Mode::as_str);
+        let row = |allocation: [String; 3]| [&pool_columns[..], &allocation, &[mode.to_string()]].concat();
 
-        rows.push(row(allocations.next().unwrap_or_default()));
-        rows.extend(allocations.map(row));
+        let allocated: Vec<_> = allocations
+            .clone()
+            .map(|[address, service, holder]| json!({"address": address, "service": service, "holder": holder}))
+            .collect();
+        entries
+            .push(json!({"name": pool.name(), "addresses": addresses, "mode": mode, "allocated": allocated}));
+
+        rows.push(row(allocations.clone().next().unwrap_or_default()));
+        rows.extend(allocations.skip(1).map(row));
     }
 
-    output::print(&output::layout(
-        &["NAME", "ADDRESSES", "IN USE", "SERVICE", "HOLDER", "MODE"].map(String::from),
-        &rows,
-    ));
+    let headers = ["NAME", "ADDRESSES", "IN USE", "SERVICE", "HOLDER", "MODE"].map(String::from);
+    format.print(&entries, || output::layout(&headers, &rows));
 
     Ok(())
 }

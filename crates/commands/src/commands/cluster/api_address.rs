@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 
 use crate::client::Client;
 use crate::commands::CommandError;
+use crate::commands::listing::ListOutput;
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -61,7 +62,7 @@ pub enum TlsSan {
     },
     /// List the extra names.
     #[command(visible_alias = "list")]
-    Ls,
+    Ls(ListOutput),
     /// Remove names from every node's certificate.
     #[command(visible_alias = "remove")]
     Rm {
@@ -73,9 +74,10 @@ pub enum TlsSan {
 
 impl TlsSan {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let format = if let TlsSan::Ls(format) = &self { *format } else { ListOutput::default() };
         let no_change = ApiAddressChange::default();
         let status: skein_v1::ApiAddress = match self {
-            TlsSan::Ls => client.fetch(&Endpoint::GetApiAddress.path()).await?,
+            TlsSan::Ls(_) => client.fetch(&Endpoint::GetApiAddress.path()).await?,
             TlsSan::Add { names } => {
                 client
                     .put(&Endpoint::SetApiAddress.path(), &ApiAddressChange { add_names: names, ..no_change })
@@ -91,8 +93,8 @@ impl TlsSan {
             }
         };
 
-        let rows: Vec<_> = status.names.into_iter().map(|name| vec![name]).collect();
-        output::print(&output::layout(&["NAME".into()], &rows));
+        let rows: Vec<_> = status.names.iter().map(|name| vec![name.clone()]).collect();
+        format.print(&status.names, || output::layout(&["NAME".into()], &rows));
         Ok(())
     }
 }

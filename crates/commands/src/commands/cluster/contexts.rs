@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::kubeconfig::{read, write};
 use crate::client::{Client, kubeconfig};
 use crate::commands::CommandError;
+use crate::commands::listing::print_json;
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -29,7 +30,7 @@ enum Action {
     /// List the contexts.
     GetContexts {
         /// Output format.
-        #[arg(short, long, value_name = "FORMAT", value_parser = ["name"])]
+        #[arg(short, long, value_name = "FORMAT", value_parser = ["name", "json"])]
         output: Option<String>,
     },
     /// Make a context the current one.
@@ -60,6 +61,7 @@ impl Config {
         match self.action {
             Action::CurrentContext => println!("{}", files.require_current()?),
             Action::GetContexts { output: None } => files.print_table(),
+            Action::GetContexts { output: Some(format) } if format == "json" => print_json(&files.entries()),
             Action::GetContexts { output: Some(_) } => {
                 for name in files.contexts().keys() {
                     println!("{name}");
@@ -150,6 +152,17 @@ impl Files {
         }
 
         contexts
+    }
+
+    fn entries(&self) -> Vec<Value> {
+        let entry = |(name, context): (&str, &Value)| {
+            json!({
+                "name": name, "current": self.current() == Some(name), "cluster": context["cluster"],
+                "user": context["user"], "namespace": context["namespace"],
+            })
+        };
+
+        self.contexts().into_iter().map(entry).collect()
     }
 
     fn print_table(&self) {

@@ -12,9 +12,11 @@ use std::process::ExitCode;
 use api::skein_v1::Endpoint;
 use api::skein_v1::doctor::Finding;
 use clap::Args;
+use serde_json::json;
 
 use crate::client::{Client, ClientError};
 use crate::commands::CommandError;
+use crate::commands::listing::ListOutput;
 use crate::{output, platform};
 
 #[derive(Debug, Args)]
@@ -22,8 +24,10 @@ pub struct Doctor {
     /// Before joining: also test connectivity to this node, given as for 'skein join'.
     address: Option<String>,
     /// Write the results and other diagnostics, without secrets, to a new .tar.gz file.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", conflicts_with = "output")]
     bundle: Option<PathBuf>,
+    #[command(flatten)]
+    output: ListOutput,
 }
 
 impl Doctor {
@@ -51,7 +55,9 @@ impl Doctor {
         }
 
         let nodes = Self::check(client, member).await?;
-        output::print(&report(&nodes));
+        let sections: Vec<_> =
+            nodes.iter().map(|(name, findings)| json!({"name": name, "findings": findings})).collect();
+        self.output.print(&sections, || report(&nodes));
 
         let has_faults = nodes.iter().flat_map(|(_, findings)| findings).any(|finding| finding.is_fault);
         Ok(u8::from(has_faults).into())

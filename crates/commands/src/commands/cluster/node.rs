@@ -14,6 +14,7 @@ use super::drain::{DrainOptions, drain, pods_of, set_drained};
 use super::{ClusterStatus, member_table, rotation};
 use crate::client::{Client, ClientError, escape};
 use crate::commands::CommandError;
+use crate::commands::listing::print_json;
 use crate::output;
 use crate::platform::{self, NodePaths, ResetPreview};
 
@@ -26,8 +27,8 @@ const MAX_ATTEMPTS: usize = 5;
 pub enum Node {
     /// List nodes with their state and role.
     Ls {
-        /// With 'wide', also show the version and commit that each node runs.
-        #[arg(short, long, value_name = "FORMAT", value_parser = ["wide"])]
+        /// Output format. With 'wide', also show the version and commit that each node runs.
+        #[arg(short, long, value_name = "FORMAT", value_parser = ["wide", "json"])]
         output: Option<String>,
     },
     /// Remove a node from the cluster permanently and revoke its key.
@@ -89,6 +90,9 @@ pub enum Node {
 impl Node {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         match self {
+            Node::Ls { output: Some(format) } if format == "json" => {
+                print_json(&client.get(&Endpoint::ClusterStatus.path()).await?["members"]);
+            }
             Node::Ls { output: wide } => {
                 let status = client.fetch(&Endpoint::ClusterStatus.path()).await?;
                 let nodes = match wide {

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use super::{ClusterStatus, recovery};
 use crate::client::{Client, decode, escape};
 use crate::commands::docker::volume::replicated;
-use crate::commands::{CommandError, pods};
+use crate::commands::{CommandError, durations, pods};
 
 const PODS_PATH: &str = "/api/v1/namespaces/kube-system/pods";
 /// All steps use the same pod name, so two upgrades cannot work on two nodes at once.
@@ -37,8 +37,8 @@ pub struct Upgrade {
     /// The new binary, or a .deb or .tar.gz that contains it. A mixed cluster needs one file for each architecture.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Seconds to wait for each new agent before its node is rolled back, and for replicated volumes to become healthy.
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    /// How long to wait for each new agent before its node is rolled back, and for replicated volumes to become healthy.
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = node_timeout)]
     timeout: u64,
     /// Directory for the snapshot that is taken before the upgrade.
     #[arg(long, value_name = "DIRECTORY", default_value = "/var/lib/skein/backups")]
@@ -46,6 +46,15 @@ pub struct Upgrade {
     /// Do not wait until a node's replicated volumes are healthy.
     #[arg(long)]
     allow_degraded: bool,
+}
+
+fn node_timeout(text: &str) -> Result<u64, String> {
+    let seconds = durations::seconds(text)?;
+    if (1..=86_400).contains(&seconds) {
+        Ok(seconds)
+    } else {
+        Err("the timeout must be from 1s to 1d".into())
+    }
 }
 
 impl Upgrade {

@@ -5,16 +5,18 @@
 use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
+use api::Object;
 use api::reference::{OWN_REGISTRY, Reference};
 use api::skein_v1::{Endpoint, NewPassword, NewUser, RegistryInfo, Sharing};
 use api::typed::RoleBinding;
 use clap::Subcommand;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::client::{Client, escape};
+use crate::client::{Client, decode, escape};
 use crate::commands::CommandError;
 use crate::commands::docker::images::own;
 use crate::commands::kubernetes::resources;
+use crate::commands::listing::{ListOutput, print_json};
 use crate::{output, terminal};
 
 /// The certificate directories of Podman, skopeo and Buildah, and of Docker.
@@ -46,7 +48,7 @@ pub enum User {
         password_stdin: bool,
     },
     /// List users.
-    Ls,
+    Ls(ListOutput),
     /// Remove users and revoke their credentials; their repositories are kept.
     Rm {
         /// Usernames.
@@ -81,7 +83,11 @@ impl User {
                 client.put::<Value>(&Endpoint::SetPassword(&name).path(), &request).await?;
                 println!("password of user {name} changed");
             }
-            User::Ls => list(client, "users").await?,
+            User::Ls(format) if format.is_json() => {
+                let users = resources::all(client, "users").await?;
+                print_json(&users.iter().map(user_entry).collect::<Vec<_>>());
+            }
+            User::Ls(_) => list(client, "users").await?,
             User::Rm { names } => {
                 for name in names {
                     let path = resources::kind("users")?.path(None);
@@ -136,7 +142,38 @@ async fn list(client: &Client, kind: &str) -> Result<(), CommandError> {
     Ok(())
 }
 
-async fn list_repositories(client: &Client) -> Result<(), CommandError> {
+/// Leaves out the password's hash.
+fn user_entry(user: &Object) -> Value {
+    json!({
+        "name": user.name(),
+        "administrator": user.0["spec"]["administrator"] == true,
+        "created": user.text("/metadata/creationTimestamp"),
+    })
+}
+
+/// The entries have the same fields whether the user may list all repositories or only their own.
+async fn repository_entries(client: &Client) -> Result<Vec<Value>, CommandError> {
+    let entry = |name: &str, Sharing { public, readers, writers, .. }: Sharing| json!({"name": name, "public": public == Some(true), "readers": readers, "writers": writers});
+
+    if !own::is_allowed(client, "list", "repositories").await? {
+        let repositories = own::repositories(client).await?.items.into_iter();
+        return Ok(repositories.map(|repository| entry(&repository.name, repository.sharing)).collect());
+    }
+
+    let mut entries = Vec::new();
+    for repository in resources::all(client, "repositories").await? {
+        entries.push(entry(&repository.name().replace(':', "/"), decode(repository.0["spec"].clone())?));
+    }
+
+    Ok(entries)
+}
+
+async fn list_repositories(client: &Client, format: ListOutput) -> Result<(), CommandError> {
+    if format.is_json() {
+        print_json(&repository_entries(client).await?);
+        return Ok(());
+    }
+
     if own::is_allowed(client, "list", "repositories").await? {
         return list(client, "repositories").await;
     }
@@ -184,7 +221,7 @@ async fn has_images(client: &Client, matches: impl Fn(&str) -> bool) -> Option<b
 #[derive(Debug, Subcommand)]
 pub enum Repository {
     /// List shared repositories and who can access them; without that permission, your own.
-    Ls,
+    Ls(ListOutput),
     /// Grant or revoke access to a repository.
     Share {
         /// Repository name, such as jane/app.
@@ -209,13 +246,15 @@ pub enum Repository {
 
 impl Repository {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let Repository::Share { repository, read, write, without, public, private } = self else {
-            return list_repositories(client).await;
+        let (repository, change) = match self {
+            Repository::Ls(format) => return list_repositories(client, format).await,
+            Repository::Share { repository, read, write, without, public, private } => {
+                let public = (public || private).then_some(public);
+                (repository, Sharing { public, readers: read, writers: write, without })
+            }
         };
 
         let repository = repository.strip_prefix(&format!("{OWN_REGISTRY}/")).unwrap_or(&repository);
-        let public = (public || private).then_some(public);
-        let change = Sharing { public, readers: read, writers: write, without };
         let spec = own::share(client, repository, &change).await?;
         let names = |names: &[String]| if names.is_empty() { "nobody else".into() } else { names.join(", ") };
         let readers = if spec.public == Some(true) { "everybody".into() } else { names(&spec.readers) };

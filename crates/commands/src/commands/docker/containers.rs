@@ -29,9 +29,10 @@ use super::run::{Run, Status, StatusWatch, is_lost, select_node, status_of};
 use super::{cp, volume};
 use crate::client::{Client, ClientError, escape};
 use crate::commands::kubernetes::{lookup, resources};
-use crate::commands::{CommandError, exec, logs, namespace_flag, pods};
+use crate::commands::listing::ListOutput;
+use crate::commands::{CommandError, durations, exec, logs, namespace_flag, pods};
 use crate::output;
-pub use commit::{Commit, diff};
+pub use commit::{Commit, Diff, diff};
 pub use inspect::{Inspect, show};
 pub use list::Ps;
 pub use prune::{Prune, System};
@@ -61,8 +62,8 @@ pub struct Named {
 
 #[derive(Debug, Args)]
 pub struct Stop {
-    /// Seconds to wait before killing the container [default: its stop timeout].
-    #[arg(short, long, visible_alias = "timeout")]
+    /// How long to wait before killing the container, such as 30s or 2m [default: its stop timeout].
+    #[arg(short, long, visible_alias = "timeout", value_name = "DURATION", value_parser = durations::short_seconds)]
     time: Option<u32>,
     #[command(flatten)]
     named: Named,
@@ -87,6 +88,14 @@ pub struct Kill {
     signal: String,
     #[command(flatten)]
     named: Named,
+}
+
+#[derive(Debug, Args)]
+pub struct Port {
+    #[command(flatten)]
+    named: Named,
+    #[command(flatten)]
+    output: ListOutput,
 }
 
 /// Prints each argument as it completes. A failure does not stop the others.
@@ -350,35 +359,46 @@ impl Named {
 
         Ok(())
     }
+}
 
-    pub async fn port(self, client: &Client) -> Result<(), CommandError> {
+impl Port {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         // `port NAME 80`: the second word is a port.
-        let name_or_id = &self.containers[0];
-        let requested_port = self.containers.get(1);
-        let pod = pods::find_pod(client, &self.namespace, name_or_id).await?;
-        let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
+        let name_or_id = &self.named.containers[0];
+        let requested_port = self.named.containers.get(1).map(String::as_str);
+        let pod = pods::find_pod(client, &self.named.namespace, name_or_id).await?;
         let nodes = ports::NodeAddresses::fetch(client, &[&pod]).await;
-        let mappings = containers.flat_map(|container| ports::mappings(container, nodes.for_pod(&pod)));
-        let lines = mappings.filter_map(|line| {
-            let (host_side, container_side) = line.split_once("->")?;
-            match requested_port {
-                None => Some(format!("{container_side} -> {host_side}\n")),
-                Some(requested_port) => (container_side == requested_port
-                    || container_side.split('/').next() == Some(requested_port))
-                .then(|| format!("{host_side}\n")),
-            }
-        });
 
-        let text: String = lines.collect();
+        let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
+        let mappings: Vec<String> =
+            containers.flat_map(|container| ports::mappings(container, nodes.for_pod(&pod))).collect();
+        let is_requested = |side: &str| {
+            requested_port.is_none_or(|port| side == port || side.split('/').next() == Some(port))
+        };
+        let published: Vec<(&str, &str)> = mappings
+            .iter()
+            .filter_map(|line| line.split_once("->"))
+            .filter(|(_, container_side)| is_requested(container_side))
+            .collect();
+
         if let Some(requested_port) = requested_port
-            && text.is_empty()
+            && published.is_empty()
         {
             return Err(CommandError::NotFound(format!(
                 "port {requested_port} is not published: 'skein port {name_or_id}' lists the published ports"
             )));
         }
 
-        output::print(&text);
+        let line = |(host_side, container_side): &(&str, &str)| match requested_port {
+            None => format!("{container_side} -> {host_side}\n"),
+            Some(_) => format!("{host_side}\n"),
+        };
+        let entries: Vec<Value> = published
+            .iter()
+            .map(|(host_side, container_side)| json!({"port": container_side, "address": host_side}))
+            .collect();
+
+        self.output.print(&entries, || published.iter().map(line).collect());
         Ok(())
     }
 }
@@ -388,7 +408,7 @@ pub enum Container {
     /// Create an image from a container's changes.
     Commit(Commit),
     /// List the files that a container has added, changed or deleted.
-    Diff(Named),
+    Diff(Diff),
     /// List containers.
     #[command(visible_alias = "list", visible_alias = "ps")]
     Ls(Ps),
@@ -424,7 +444,7 @@ pub enum Container {
     /// Wait for containers to exit, and print their exit codes.
     Wait(Named),
     /// List the published ports of a container.
-    Port(Named),
+    Port(Port),
     /// Show details of containers.
     Inspect(Inspect),
     /// List the processes of a container.
@@ -447,11 +467,7 @@ impl Container {
             Container::Logs(logs) => logs.run(client).await?,
             Container::Cp(cp) => cp.run(client).await?,
             Container::Commit(commit) => commit.run(client).await?,
-            Container::Diff(named) => {
-                for name in &named.containers {
-                    diff(client, &named.namespace, name).await?;
-                }
-            }
+            Container::Diff(diff) => diff.run(client).await?,
             Container::Stop(stop) => stop.run(client).await?,
             Container::Start(start) => return start.run(client).await,
             Container::Restart(stop) => stop.restart(client).await?,
@@ -460,7 +476,7 @@ impl Container {
             Container::Unpause(named) => named.pause(client, false).await?,
             Container::Rm(rm) => rm.run(client).await?,
             Container::Wait(named) => named.wait(client).await?,
-            Container::Port(named) => named.port(client).await?,
+            Container::Port(port) => port.run(client).await?,
             Container::Top(top) => top.run(client).await?,
             Container::Stats(stats) => stats.run(client).await?,
             Container::Inspect(inspect) => inspect.run(client).await?,

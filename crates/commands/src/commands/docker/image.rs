@@ -1,13 +1,12 @@
 //! `skein image`: the subcommands that manage images.
 
 use clap::Subcommand;
-use serde_json::Value;
 
 use super::images::{self, own};
 use crate::client::Client;
+use crate::commands::CommandError;
 use crate::commands::kubernetes::resources;
-use crate::commands::{CommandError, Output};
-use crate::output::{self, Format};
+use crate::output;
 
 #[derive(Debug, Subcommand)]
 pub enum Image {
@@ -25,12 +24,7 @@ pub enum Image {
     Tag(images::Tag),
     /// List images.
     #[command(alias = "list")]
-    Ls {
-        #[command(flatten)]
-        output: Output,
-        #[command(flatten)]
-        images: images::Images,
-    },
+    Ls(images::Images),
     /// Show the history of an image.
     History(images::History),
     /// Show details of images.
@@ -56,29 +50,12 @@ impl Image {
             Image::Rm(rm) => rm.run_as_object(client).await,
             Image::Prune(prune) => prune.run(client).await,
             // Without Docker-style arguments, the list shows which nodes hold each image.
-            Image::Ls { output, images } if images.is_plain() => {
-                let path = resources::kind("images")?.path(None);
-                let text = match output.format {
-                    Some(Format::Json) => output::json(&own::visible_images(client).await?),
-                    Some(Format::Yaml) => output::yaml(&own::visible_images(client).await?),
-                    Some(Format::Name) => names(&own::visible_images(client).await?),
-                    None if !own::is_allowed(client, "list", "images").await? => {
-                        return images.run(client).await;
-                    }
-                    format => {
-                        output::table(&client.get_table(&path).await?, format == Some(Format::Wide), false)
-                    }
-                };
-
-                output::raw(&text);
+            Image::Ls(images) if images.is_plain() && own::is_allowed(client, "list", "images").await? => {
+                let table = client.get_table(&resources::kind("images")?.path(None)).await?;
+                output::raw(&output::table(&table, false, false));
                 Ok(())
             }
-            Image::Ls { images, .. } => images.run(client).await,
+            Image::Ls(images) => images.run(client).await,
         }
     }
-}
-
-fn names(list: &Value) -> String {
-    let images = list["items"].as_array().into_iter().flatten();
-    images.map(|image| format!("image/{}\n", image["metadata"]["name"].as_str().unwrap_or(""))).collect()
 }

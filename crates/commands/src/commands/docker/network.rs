@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::operations::{call_endpoint, filter_query, report_pruned};
 use super::template::Template;
 use crate::client::{Client, escape};
+use crate::commands::listing::{ListOutput, print_json};
 use crate::commands::{CommandError, pods};
 use crate::output;
 
@@ -45,14 +46,16 @@ pub enum Network {
     #[command(visible_alias = "list")]
     Ls {
         /// Print only IDs.
-        #[arg(short, long)]
+        #[arg(short, long, conflicts_with = "output")]
         quiet: bool,
         /// Filter by name=SUBSTRING or label=KEY=VALUE.
         #[arg(short, long)]
         filter: Vec<String>,
         /// Format the output with a Go template, such as '{{.Name}}'.
-        #[arg(long)]
+        #[arg(long, conflicts_with = "output")]
         format: Option<String>,
+        #[command(flatten)]
+        output: ListOutput,
     },
     /// Show details of networks and their containers.
     Inspect {
@@ -135,8 +138,8 @@ impl Network {
                 connect_or_disconnect(client, member, Some(settings)).await?
             }
             Network::Disconnect { member, force: _ } => connect_or_disconnect(client, member, None).await?,
-            Network::Ls { quiet, filter, format } => {
-                list(client, &filter, format.or(quiet.then(|| "{{.ID}}".into()))).await?
+            Network::Ls { quiet, filter, format, output } => {
+                list(client, &filter, format.or(quiet.then(|| "{{.ID}}".into())), output).await?
             }
             Network::Inspect { names, format } => {
                 let mut networks = Vec::new();
@@ -232,7 +235,12 @@ async fn connect_or_disconnect(
     Ok(())
 }
 
-async fn list(client: &Client, filters: &[String], format: Option<String>) -> Result<(), CommandError> {
+async fn list(
+    client: &Client,
+    filters: &[String],
+    format: Option<String>,
+    list_output: ListOutput,
+) -> Result<(), CommandError> {
     let networks: Vec<Value> =
         call_endpoint(client, Endpoint::ListNetworks, &filter_query(filters), None).await?;
 
@@ -247,17 +255,20 @@ async fn list(client: &Client, filters: &[String], format: Option<String>) -> Re
         row
     });
 
-    let Some(format) = format else {
+    if format.is_none() && !list_output.is_json() {
         let titles = ["NETWORK ID", "NAME", "DRIVER", "SCOPE", "SUBNET", "VNI"].map(String::from);
         output::print(&output::layout(&titles, &rows.collect::<Vec<_>>()));
         return Ok(());
-    };
+    }
 
     let fields = ["ID", "Name", "Driver", "Scope", "Subnet", "VNI"];
-    print_with_template(
-        &format,
-        &rows.map(|row| fields.into_iter().zip(row).collect()).collect::<Vec<Value>>(),
-    )
+    let networks: Vec<Value> = rows.map(|row| fields.into_iter().zip(row).collect()).collect();
+    match format {
+        Some(format) => print_with_template(&format, &networks)?,
+        None => print_json(&networks),
+    }
+
+    Ok(())
 }
 
 fn print_with_template(format: &str, networks: &[Value]) -> Result<(), CommandError> {

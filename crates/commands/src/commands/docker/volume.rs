@@ -21,6 +21,7 @@ use super::images;
 use super::operations::{call_endpoint, filter_query, report_pruned};
 use crate::client::Client;
 use crate::commands::CommandError;
+use crate::commands::listing::{ListOutput, print_json};
 use crate::output;
 
 const DEFAULT_TABLE_FORMAT: &str = r"table {{.Driver}}\t{{.Name}}\t{{.Node}}\t{{.Used}}";
@@ -53,14 +54,16 @@ pub enum Volume {
     #[command(visible_alias = "list")]
     Ls {
         /// Print only volume names.
-        #[arg(short, long)]
+        #[arg(short, long, conflicts_with = "output")]
         quiet: bool,
         /// Filter by name=, label=, driver= or dangling=true (repeatable).
         #[arg(short, long)]
         filter: Vec<String>,
         /// Output format: 'json' or a Go template, such as '{{.Name}} {{.Mountpoint}}'.
-        #[arg(long)]
+        #[arg(long, conflicts_with = "output")]
         format: Option<String>,
+        #[command(flatten)]
+        output: ListOutput,
         /// Namespace to use.
         #[arg(short = 'n', long, default_value = "default")]
         namespace: String,
@@ -251,10 +254,15 @@ impl Volume {
                     call_endpoint(client, Endpoint::CreateVolume(&namespace), "", Some(body)).await?;
                 println!("{}", volume["Name"].as_str().unwrap_or(""));
             }
-            Volume::Ls { quiet, filter, format, namespace } => {
+            Volume::Ls { quiet, filter, format, output: list_output, namespace } => {
                 let query = filter_query(&filter);
                 let rows: Vec<Value> =
                     call_endpoint(client, Endpoint::ListVolumes(&namespace), &query, None).await?;
+
+                if list_output.is_json() {
+                    print_json(&rows);
+                    return Ok(());
+                }
 
                 let format = if quiet { Some("{{.Name}}") } else { format.as_deref() };
                 output::print(&format_volumes(rows, format)?);

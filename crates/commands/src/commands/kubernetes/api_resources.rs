@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 use clap::Args;
 use hyper::Method;
 use serde::Deserialize;
+use serde_json::{Value, json};
 
 use super::discovery;
 use crate::client::{Client, decode};
 use crate::commands::CommandError;
+use crate::commands::listing::{ListOutput, print_json};
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -23,7 +25,7 @@ pub struct ApiResources {
     #[arg(long, value_delimiter = ',')]
     verbs: Vec<String>,
     /// Output format.
-    #[arg(short, long, value_name = "FORMAT", value_parser = ["wide", "name"])]
+    #[arg(short, long, value_name = "FORMAT", value_parser = ["wide", "name", "json"])]
     output: Option<String>,
     /// Do not print column headers.
     #[arg(long)]
@@ -104,6 +106,11 @@ impl ApiResources {
         let mut groups = fetch_groups(client).await?;
         groups.retain(|group| self.api_group.as_ref().is_none_or(|name| *name == group.metadata.name));
 
+        if self.output.as_deref() == Some("json") {
+            print_json(&self.entries(&groups));
+            return Ok(());
+        }
+
         let mut rows = Vec::new();
         for group in &groups {
             let resources = group.resources().into_iter().filter(|(_, resource)| self.selects(resource));
@@ -122,6 +129,21 @@ impl ApiResources {
         }
 
         Ok(())
+    }
+
+    fn entries(&self, groups: &[Group]) -> Vec<Value> {
+        let mut entries = Vec::new();
+        for group in groups {
+            let resources = group.resources().into_iter().filter(|(_, resource)| self.selects(resource));
+            entries.extend(resources.map(|(version, resource)| {
+                json!({
+                    "name": resource.resource, "shortNames": resource.short_names, "apiVersion": group.api_version(version),
+                    "namespaced": resource.is_namespaced(), "kind": resource.response_kind.kind, "verbs": resource.verbs,
+                })
+            }));
+        }
+
+        entries
     }
 
     fn selects(&self, resource: &Resource) -> bool {
@@ -146,16 +168,13 @@ impl ApiResources {
     }
 }
 
-pub async fn print_versions(client: &Client) -> Result<(), CommandError> {
+pub async fn print_versions(client: &Client, format: ListOutput) -> Result<(), CommandError> {
     let mut api_versions = BTreeSet::new();
     for group in fetch_groups(client).await? {
         api_versions.extend(group.versions.iter().map(|version| group.api_version(version)));
     }
 
-    for api_version in api_versions {
-        println!("{api_version}");
-    }
-
+    format.print(&api_versions, || api_versions.iter().map(|version| format!("{version}\n")).collect());
     Ok(())
 }
 

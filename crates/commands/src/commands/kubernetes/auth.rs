@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::resources;
 use crate::client::{Client, full_body, read_json, request_builder};
+use crate::commands::listing::{ListFormat, print_json};
 use crate::commands::{CommandError, Scope};
 use crate::output;
 
@@ -48,6 +49,9 @@ pub struct CanI {
     /// List all allowed actions.
     #[arg(long, conflicts_with = "verb")]
     list: bool,
+    /// Output format of --list.
+    #[arg(short, long, value_name = "FORMAT", requires = "list", conflicts_with_all = ["verb", "quiet"])]
+    output: Option<ListFormat>,
     /// Print nothing; only set the exit code.
     #[arg(short, long)]
     quiet: bool,
@@ -77,6 +81,11 @@ impl Auth {
                 let rules = ["resourceRules", "nonResourceRules"]
                     .into_iter()
                     .filter_map(|list| status[list].as_array());
+
+                if can_i.output.is_some() {
+                    print_json(&rules.flatten().collect::<Vec<_>>());
+                    return Ok(ExitCode::SUCCESS);
+                }
 
                 let fields = ["resources", "apiGroups", "resourceNames", "nonResourceURLs", "verbs"];
                 let rows: Vec<Vec<String>> = rules

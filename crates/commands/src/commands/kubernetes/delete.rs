@@ -12,7 +12,7 @@ use serde_json::json;
 use super::files::{self, Files, Resolver};
 use super::{lookup, resources};
 use crate::client::{Client, ClientError, escape};
-use crate::commands::{CommandError, Scope};
+use crate::commands::{CommandError, Scope, durations};
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -30,8 +30,8 @@ pub struct Delete {
     /// Delete pods immediately, without waiting for their containers to stop.
     #[arg(long)]
     force: bool,
-    /// Seconds that containers are given to stop.
-    #[arg(long)]
+    /// How long containers are given to stop, such as 30s or 2m.
+    #[arg(long, value_name = "DURATION", value_parser = durations::seconds)]
     grace_period: Option<u64>,
     /// Do not wait until the resources are gone.
     #[arg(long)]

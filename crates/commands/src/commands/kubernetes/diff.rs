@@ -14,6 +14,7 @@ use super::apply::{Applied, Applier, LAST_APPLIED, Ownership};
 use super::files::{Files, Resolver};
 use super::resources;
 use crate::client::Client;
+use crate::commands::listing::ListOutput;
 use crate::commands::{CommandError, Scope};
 use crate::output;
 
@@ -21,6 +22,7 @@ const EXIT_DIFFERENT: u8 = 1;
 const EXIT_FAILED: u8 = 2;
 
 #[derive(Debug, Args)]
+#[command(mut_arg("output", |arg| arg.conflicts_with("Files").help("Output format of a container's changed files")))]
 pub struct Diff {
     #[command(flatten)]
     files: Files,
@@ -31,6 +33,8 @@ pub struct Diff {
     scope: Scope,
     #[command(flatten)]
     ownership: Ownership,
+    #[command(flatten)]
+    output: ListOutput,
 }
 
 impl Diff {
@@ -47,7 +51,13 @@ impl Diff {
             let name = name
                 .filter(|name| !is_file(name) && self.ownership == Ownership::default())
                 .ok_or(CommandError::Failed(usage.into()))?;
-            crate::commands::docker::containers::diff(client, &self.scope.namespace, name).await?;
+            crate::commands::docker::containers::diff(
+                client,
+                &self.scope.namespace,
+                &[name.into()],
+                self.output,
+            )
+            .await?;
 
             return Ok(0);
         }

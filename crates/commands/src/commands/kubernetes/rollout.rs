@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use super::{lookup, resources};
 use crate::client::{Client, Lines, escape, retry_across_restart};
 use crate::commands::durations::seconds;
+use crate::commands::listing::{ListOutput, print_json};
 use crate::commands::why::{self, report};
 use crate::commands::{CommandError, Scope, namespace_flag};
 use crate::output;
@@ -59,16 +60,26 @@ impl Scale {
                 return Err(CommandError::Failed(message));
             }
 
-            let path = format!("{}/scale", resources::path(kind, &self.scope.namespace, &name));
-            let body = json!({"spec": {"replicas": self.replicas}}).to_string();
-            client
-                .request_json(Method::PATCH, &path, "application/merge-patch+json", body.into_bytes())
-                .await?;
-            println!("{} scaled", resources::title(kind, &name));
+            set_replicas(client, kind, &self.scope.namespace, &name, self.replicas).await?;
         }
 
         Ok(())
     }
+}
+
+pub async fn set_replicas(
+    client: &Client,
+    kind: &Kind,
+    namespace: &str,
+    name: &str,
+    replicas: i32,
+) -> Result<(), CommandError> {
+    let path = format!("{}/scale", resources::path(kind, namespace, name));
+    let body = json!({"spec": {"replicas": replicas}}).to_string();
+    client.request_json(Method::PATCH, &path, "application/merge-patch+json", body.into_bytes()).await?;
+
+    println!("{} scaled", resources::title(kind, name));
+    Ok(())
 }
 
 #[derive(Debug, Args)]
@@ -89,8 +100,8 @@ pub enum Rollout {
     Status {
         #[command(flatten)]
         target: Target,
-        /// Seconds to wait before giving up; 0 waits forever.
-        #[arg(long, default_value = "0", value_parser = seconds)]
+        /// How long to wait before giving up, such as 90s or 5m; 0 waits forever.
+        #[arg(long, value_name = "DURATION", default_value = "0", value_parser = seconds)]
         timeout: u64,
     },
     /// List the revisions of a workload.
@@ -100,6 +111,8 @@ pub enum Rollout {
         /// Show the pod template of this revision.
         #[arg(long)]
         revision: Option<i64>,
+        #[command(flatten)]
+        output: ListOutput,
     },
     /// Roll back to an earlier revision.
     Undo {
@@ -360,6 +373,29 @@ impl Target {
     }
 }
 
+/// Prints the revisions of all workloads as one list.
+async fn print_history_as_json(
+    client: &Client,
+    workloads: &[Workload],
+    revision: Option<i64>,
+) -> Result<(), CommandError> {
+    let mut rows = Vec::new();
+    for workload in workloads {
+        let versions = workload.versions(client).await?;
+        let selected = match revision {
+            Some(revision) => std::slice::from_ref(versions::select(&versions, revision)?),
+            None => versions.as_slice(),
+        };
+
+        rows.extend(selected.iter().map(|Version { revision, cause, template }| {
+            json!({"workload": workload.title(), "revision": revision, "changeCause": cause, "template": template})
+        }));
+    }
+
+    print_json(&rows);
+    Ok(())
+}
+
 impl Rollout {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let (Rollout::Status { target, .. }
@@ -369,7 +405,14 @@ impl Rollout {
         | Rollout::Resume(target)
         | Rollout::Restart(target)) = &self;
 
-        for workload in target.find(client).await? {
+        let workloads = target.find(client).await?;
+        if let Rollout::History { revision, output, .. } = &self
+            && output.is_json()
+        {
+            return print_history_as_json(client, &workloads, *revision).await;
+        }
+
+        for workload in workloads {
             match &self {
                 Rollout::Status { timeout: 0, .. } => workload.follow(client, false).await?,
                 Rollout::Status { timeout, .. } => {

@@ -4,8 +4,10 @@
 
 use api::skein_v1::{CommitRequest, Endpoint, FileChanges, ImageId};
 use clap::{ArgAction, Args};
+use serde_json::json;
 
 use crate::client::{Client, escape};
+use crate::commands::listing::{ListOutput, print_json};
 use crate::commands::{CommandError, pods};
 
 #[derive(Debug, Args)]
@@ -35,6 +37,14 @@ pub struct Commit {
     namespace: String,
 }
 
+#[derive(Debug, Args)]
+pub struct Diff {
+    #[command(flatten)]
+    named: super::Named,
+    #[command(flatten)]
+    output: ListOutput,
+}
+
 impl Commit {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let (pod, container) =
@@ -50,15 +60,38 @@ impl Commit {
     }
 }
 
-pub async fn diff(client: &Client, namespace: &str, name: &str) -> Result<(), CommandError> {
-    let (pod, container) = resolve_container(client, namespace, name, None).await?;
-    let path =
-        Endpoint::ContainerChanges(namespace, &pod).with_query(&format!("container={}", escape(&container)));
-    let FileChanges { changes } = client.fetch(&path).await?;
-    for line in changes {
-        println!("{}", line.replace(char::is_control, "?"));
+impl Diff {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        diff(client, &self.named.namespace, &self.named.containers, self.output).await
+    }
+}
+
+pub async fn diff(
+    client: &Client,
+    namespace: &str,
+    names: &[String],
+    format: ListOutput,
+) -> Result<(), CommandError> {
+    let mut entries = Vec::new();
+    for name in names {
+        let (pod, container) = resolve_container(client, namespace, name, None).await?;
+        let query = format!("container={}", escape(&container));
+        let FileChanges { changes } =
+            client.fetch(&Endpoint::ContainerChanges(namespace, &pod).with_query(&query)).await?;
+
+        for line in changes {
+            if format.is_json() {
+                let (change, path) = line.split_once(' ').unwrap_or(("", &line));
+                entries.push(json!({"container": name, "change": change, "path": path}));
+            } else {
+                println!("{}", line.replace(char::is_control, "?"));
+            }
+        }
     }
 
+    if format.is_json() {
+        print_json(&entries);
+    }
     Ok(())
 }
 

@@ -19,6 +19,7 @@ use crate::client::Client;
 use crate::commands::docker::images;
 use crate::commands::docker::run::select_node;
 use crate::commands::kubernetes::resources;
+use crate::commands::listing::{ListOutput, print_json};
 use crate::commands::{CommandError, pods};
 use crate::output;
 
@@ -30,7 +31,7 @@ pub struct Ps {
     #[arg(short, long)]
     all: bool,
     /// Print only IDs.
-    #[arg(short, long)]
+    #[arg(short, long, conflicts_with = "output")]
     quiet: bool,
     /// Do not truncate the output.
     #[arg(long)]
@@ -51,8 +52,10 @@ pub struct Ps {
     #[arg(short, long, hide = true)]
     size: bool,
     /// Output format: 'json' or a Go template, such as '{{.Names}}' or 'table {{.ID}}\t{{.Status}}'.
-    #[arg(id = "template", long = "format", value_name = "TEMPLATE")]
+    #[arg(id = "template", long = "format", value_name = "TEMPLATE", conflicts_with = "output")]
     format: Option<String>,
+    #[command(flatten)]
+    output: ListOutput,
     /// Namespace to use.
     #[arg(short = 'n', long, default_value = "default")]
     namespace: String,
@@ -114,7 +117,9 @@ impl Ps {
         }
 
         // JSON and templates are read by programs, and keep showing the requested address.
-        let is_table = !self.quiet && self.format.as_deref().is_none_or(|format| format.starts_with("table"));
+        let is_table = !self.quiet
+            && !self.output.is_json()
+            && self.format.as_deref().is_none_or(|format| format.starts_with("table"));
         let nodes = ports::NodeAddresses::fetch(client, if is_table { &pods } else { &[] }).await;
         let rows = pods.iter().flat_map(|pod| {
             let rows = rows(pod, &image_configs, nodes.for_pod(pod), now, self.no_trunc).into_iter();
@@ -133,6 +138,11 @@ impl Ps {
                 "-n selects the namespace {:?}: for the newest containers, use --last",
                 self.namespace
             ));
+        }
+
+        if self.output.is_json() {
+            print_json(&rows);
+            return Ok(());
         }
 
         if self.quiet {

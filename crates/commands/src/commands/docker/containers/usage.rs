@@ -10,11 +10,13 @@ use api::skein_v1::Endpoint;
 use api::skein_v1::usage::{Process, Usage};
 use api::tables::bytes;
 use clap::Args;
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::{Value, json};
 
 use super::SHORT_ID_LENGTH;
 use crate::client::{Client, escape};
 use crate::commands::kubernetes::resources;
+use crate::commands::listing::ListOutput;
 use crate::commands::{CommandError, pods};
 use crate::output;
 
@@ -27,6 +29,8 @@ pub struct Top {
     /// Namespace to use.
     #[arg(short = 'n', long, default_value = "default")]
     pub namespace: String,
+    #[command(flatten)]
+    pub output: ListOutput,
 }
 
 #[derive(Debug, Args)]
@@ -39,6 +43,21 @@ pub struct Stats {
     /// Namespace to use.
     #[arg(short = 'n', long, default_value = "default")]
     namespace: String,
+    #[command(flatten)]
+    output: ListOutput,
+}
+
+/// A row of `stats`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Sample {
+    id: String,
+    name: String,
+    cpu_percent: f64,
+    memory_bytes: u64,
+    memory_limit_bytes: Option<u64>,
+    pids: usize,
+    node: String,
 }
 
 async fn usage(client: &Client, pod: &Value, container: &str) -> Result<Usage, CommandError> {
@@ -69,7 +88,9 @@ impl Top {
             vec![uid.to_string(), pid.to_string(), parent.to_string(), time, command.clone()]
         };
         let rows: Vec<Vec<String>> = processes.iter().map(row).collect();
-        output::print(&output::layout(&cells(["UID", "PID", "PPID", "TIME", "CMD"]), &rows));
+        let entry = |Process { uid, pid, parent, cpu_seconds, command }: &Process| json!({"uid": uid, "pid": pid, "parent": parent, "cpuSeconds": cpu_seconds, "command": command});
+        let entries: Vec<Value> = processes.iter().map(entry).collect();
+        self.output.print(&entries, || output::layout(&cells(["UID", "PID", "PPID", "TIME", "CMD"]), &rows));
 
         Ok(())
     }
@@ -83,14 +104,14 @@ impl Stats {
 
         while !output::is_closed() {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
-            let text = self.sample(client, &mut previous).await?;
+            let samples = self.sample(client, &mut previous).await?;
 
-            if !self.no_stream && is_terminal {
+            if !self.no_stream && is_terminal && !self.output.is_json() {
                 // Move the cursor home and clear the screen.
                 output::raw("\x1b[H\x1b[2J");
             }
 
-            output::print(&text);
+            self.output.print(&samples, || table(&samples));
             if self.no_stream {
                 break;
             }
@@ -99,12 +120,12 @@ impl Stats {
         Ok(())
     }
 
-    /// The current table; `previous_samples` holds each container's CPU time at the previous sample.
+    /// The current figures; `previous_samples` holds each container's CPU time at the previous sample.
     async fn sample(
         &self,
         client: &Client,
         previous_samples: &mut BTreeMap<String, (u64, std::time::Instant)>,
-    ) -> Result<String, CommandError> {
+    ) -> Result<Vec<Sample>, CommandError> {
         let mut selected_pods = Vec::new();
         for word in &self.containers {
             selected_pods.push(pods::find_pod(client, &self.namespace, word).await?);
@@ -126,8 +147,7 @@ impl Stats {
             }
         }
 
-        let titles = cells(["CONTAINER ID", "NAME", "CPU %", "MEM USAGE / LIMIT", "MEM %", "PIDS", "NODE"]);
-        Ok(output::layout(&titles, &rows))
+        Ok(rows)
     }
 }
 
@@ -136,28 +156,47 @@ fn row(
     container: &str,
     usage: &Usage,
     previous_samples: &mut BTreeMap<String, (u64, std::time::Instant)>,
-) -> Vec<String> {
+) -> Sample {
     let id = pods::id(pod);
     let now = portable::clock::monotonic();
-    let Usage { cpu_ns, memory_bytes: memory, .. } = *usage;
+    let Usage { cpu_ns, memory_bytes, memory_limit_bytes, .. } = *usage;
 
     let last_sample = previous_samples.insert(format!("{id}/{container}"), (cpu_ns, now));
     let cpu_percent = last_sample.map_or(0.0, |(ns, sampled_at)| {
         cpu_ns.saturating_sub(ns) as f64 / now.duration_since(sampled_at).as_nanos().max(1) as f64 * 100.0
     });
+
+    Sample {
+        id: id.chars().take(SHORT_ID_LENGTH).collect(),
+        name: super::names::display_name(pod).into(),
+        cpu_percent,
+        memory_bytes,
+        memory_limit_bytes,
+        pids: usage.processes.len(),
+        node: pod["spec"]["nodeName"].as_str().unwrap_or("").into(),
+    }
+}
+
+fn table(samples: &[Sample]) -> String {
     let size = |count: u64| bytes(i64::try_from(count).unwrap_or(i64::MAX));
-    let (limit, memory_percent) = match usage.memory_limit_bytes {
-        Some(limit) => (size(limit), format!("{:.2}%", memory as f64 / limit.max(1) as f64 * 100.0)),
-        None => ("none".into(), "-".into()),
+    let row = |sample: &Sample| {
+        let memory = sample.memory_bytes;
+        let (limit, memory_percent) = match sample.memory_limit_bytes {
+            Some(limit) => (size(limit), format!("{:.2}%", memory as f64 / limit.max(1) as f64 * 100.0)),
+            None => ("none".into(), "-".into()),
+        };
+
+        vec![
+            sample.id.clone(),
+            sample.name.clone(),
+            format!("{:.2}%", sample.cpu_percent),
+            format!("{} / {limit}", size(memory)),
+            memory_percent,
+            sample.pids.to_string(),
+            sample.node.clone(),
+        ]
     };
 
-    vec![
-        id.chars().take(SHORT_ID_LENGTH).collect(),
-        super::names::display_name(pod).into(),
-        format!("{cpu_percent:.2}%"),
-        format!("{} / {limit}", size(memory)),
-        memory_percent,
-        usage.processes.len().to_string(),
-        pod["spec"]["nodeName"].as_str().unwrap_or("").into(),
-    ]
+    let titles = cells(["CONTAINER ID", "NAME", "CPU %", "MEM USAGE / LIMIT", "MEM %", "PIDS", "NODE"]);
+    output::layout(&titles, &samples.iter().map(row).collect::<Vec<_>>())
 }

@@ -12,6 +12,7 @@ use super::{explain_missing, text};
 use crate::client::{Client, escape};
 use crate::commands::CommandError;
 use crate::commands::docker::template::Template;
+use crate::commands::listing::{ListOutput, print_json};
 use crate::output;
 
 const HISTORY_TABLE_FORMAT: &str =
@@ -38,11 +39,13 @@ pub struct History {
     #[arg(long)]
     no_trunc: bool,
     /// Print only IDs.
-    #[arg(short, long)]
+    #[arg(short, long, conflicts_with = "output")]
     quiet: bool,
     /// Output format: 'json' or a Go template, such as '{{.CreatedBy}}' or 'table {{.Size}}\t{{.CreatedBy}}'.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "output")]
     format: Option<String>,
+    #[command(flatten)]
+    output: ListOutput,
 }
 
 async fn fetch(client: &Client, image: &str) -> Result<ImageDetails, CommandError> {
@@ -84,6 +87,11 @@ impl History {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let response = fetch(client, &self.image).await?;
         let rows = steps(&response, portable::clock::wall(), self.no_trunc);
+
+        if self.output.is_json() {
+            print_json(&rows);
+            return Ok(());
+        }
 
         if self.quiet {
             for row in rows.iter() {

@@ -9,9 +9,10 @@ use serde_json::{Value, json};
 
 use super::{align_columns, familiar_parts, text, transfer};
 use crate::client::Client;
-use crate::commands::CommandError;
 use crate::commands::docker::template::Template;
-use crate::output;
+use crate::commands::kubernetes::resources;
+use crate::commands::{CommandError, Output};
+use crate::output::{self, Format};
 
 const DEFAULT_TABLE_FORMAT: &str = r"table {{.Repository}}\t{{.Tag}}\t{{.ID}}\t{{.CreatedSince}}\t{{.Size}}";
 const DIGESTS_TABLE_FORMAT: &str =
@@ -39,17 +40,29 @@ pub struct Images {
     /// Filter by reference=PATTERN, dangling=true|false, before=IMAGE or since=IMAGE (repeatable).
     #[arg(short, long)]
     filter: Vec<String>,
+    #[command(flatten)]
+    output: Output,
 }
 
 impl Images {
     /// Whether no arguments or options were given.
     pub fn is_plain(&self) -> bool {
-        let Images { name, all, quiet, digests, no_trunc, format, filter } = self;
+        !self.has_docker_arguments() && self.output.format.is_none()
+    }
+
+    fn has_docker_arguments(&self) -> bool {
+        let Images { name, all, quiet, digests, no_trunc, format, filter, output: _ } = self;
         let flags = [*all, *quiet, *digests, *no_trunc, !filter.is_empty()];
-        name.is_none() && format.is_none() && !flags.contains(&true)
+        name.is_some() || format.is_some() || flags.contains(&true)
     }
 
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        if self.output.format == Some(Format::Wide) && !self.has_docker_arguments() {
+            let table = client.get_table(&resources::kind("images")?.path(None)).await?;
+            output::raw(&output::table(&table, true, false));
+            return Ok(());
+        }
+
         let list = super::own::visible_images(client).await?;
         let mut images: Vec<&Value> = list["items"].as_array().into_iter().flatten().collect();
         images.sort_by_key(|image| std::cmp::Reverse(text(image, "/metadata/creationTimestamp")));
@@ -58,6 +71,18 @@ impl Images {
         let mut filters = filters.collect::<Result<Vec<_>, _>>()?;
         filters.extend(self.name.clone().map(Filter::Reference));
         images.retain(|image| filters.iter().all(|filter| filter.matches(image)));
+
+        // Scripts that combine these flags get Docker's output, as they always have.
+        let has_docker_format = self.quiet || self.format.is_some();
+        match self.output.format {
+            Some(_) if has_docker_format => output::warn("-o has no effect with --quiet or --format"),
+            Some(Format::Wide) => output::warn("-o wide has no effect with other arguments"),
+            Some(format) => {
+                output::raw(&format_objects(&list, &filters, format));
+                return Ok(());
+            }
+            None => {}
+        }
 
         let now = portable::clock::wall();
         let rows = images.into_iter().map(|image| self.row(image, now));
@@ -88,6 +113,23 @@ impl Images {
             "ID": id(text(image, "/spec/digest"), self.no_trunc), "CreatedSince": format!("{} ago", age(Some(created), now)),
             "Size": bytes(image["spec"]["size"].as_i64().unwrap_or(0)),
         })
+    }
+}
+
+/// The Image objects that match the filters, in the API's order.
+fn format_objects(list: &Value, filters: &[Filter], format: Format) -> String {
+    let mut list = list.clone();
+    if let Some(images) = list.get_mut("items").and_then(Value::as_array_mut) {
+        images.retain(|image| filters.iter().all(|filter| filter.matches(image)));
+    }
+
+    match format {
+        Format::Yaml => output::yaml(&list),
+        Format::Name => {
+            let images = list["items"].as_array().into_iter().flatten();
+            images.map(|image| format!("image/{}\n", text(image, "/metadata/name"))).collect()
+        }
+        Format::Json | Format::Wide => output::json(&list),
     }
 }
 

@@ -2,6 +2,8 @@
 
 use clap::Args;
 
+use crate::commands::durations;
+
 const LIMITS: &str = "Limits";
 const NETWORK: &str = "Network";
 const HEALTH: &str = "Health check";
@@ -71,8 +73,8 @@ pub struct Flags {
     /// Signal that stops the container [default: the image's, or SIGTERM].
     #[arg(long, value_name = "SIGNAL")]
     pub stop_signal: Option<String>,
-    /// Seconds to wait after the stop signal before killing the container.
-    #[arg(default_value_t = 10, allow_negative_numbers = true, long, value_name = "SECONDS")]
+    /// How long to wait after the stop signal before killing the container, such as 30s or 2m.
+    #[arg(default_value_t = 10, allow_negative_numbers = true, long, value_name = "DURATION", value_parser = durations::signed_seconds)]
     pub stop_timeout: i64,
     /// Logging driver. Logs are always kept on the node.
     #[arg(long, value_name = "DRIVER")]

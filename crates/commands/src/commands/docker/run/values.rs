@@ -8,6 +8,7 @@ use docker_compat::models::{
 };
 use docker_compat::ports::range;
 use docker_compat::size::bytes;
+use jiff::SignedDuration;
 
 /// `[[ADDRESS:]HOST:]CONTAINER[/PROTOCOL]`, each port alone or as a range. Returns each container port with its binding.
 pub fn ports(text: &str) -> Result<Vec<(String, PortBinding)>, String> {
@@ -104,7 +105,7 @@ pub fn nano_cpus(text: &str) -> Result<i64, String> {
 }
 
 pub fn nanos(flag: &str, text: &str) -> Result<i64, String> {
-    let duration = api::duration::parse(text);
+    let duration = text.parse().ok().map(SignedDuration::from_secs).or_else(|| api::duration::parse(text));
     let nanos = duration.and_then(|duration| i64::try_from(duration.as_nanos()).ok());
     nanos.ok_or_else(|| format!("{flag} {text:?} is not a duration: use a value such as 30s or 1m30s"))
 }

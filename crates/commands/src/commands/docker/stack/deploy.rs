@@ -28,7 +28,7 @@ use crate::client::{Client, ClientError};
 use crate::commands::docker::run;
 use crate::commands::kubernetes::apply::Applied;
 use crate::commands::kubernetes::resources;
-use crate::commands::{CommandError, if_allowed};
+use crate::commands::{CommandError, durations, if_allowed};
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -58,8 +58,8 @@ pub struct Deploy {
     /// '--detach=false' is the same as --wait.
     #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     detach: Option<bool>,
-    /// How long to wait for each service, in seconds.
-    #[arg(long, default_value_t = 300, value_name = "SECONDS")]
+    /// How long to wait for each service, such as 90s or 10m.
+    #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = durations::seconds)]
     wait_timeout: u64,
     /// Accepted for Docker compatibility: what left the file is always deleted, and pulls always use your logins.
     #[arg(long, alias = "with-registry-auth", hide = true, action = clap::ArgAction::Count)]

@@ -6,4 +6,5 @@ pub mod getting_started;
 pub mod interactive_commands;
 pub mod manifest_files;
 pub mod output;
+pub mod stack_commands;
 pub mod why;

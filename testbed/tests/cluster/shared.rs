@@ -93,6 +93,8 @@ fn short_cases_on_one_cluster() {
         cli::compatibility::docker_commands_work_or_name_an_alternative(world),
         cli::compatibility::kubectl_commands_work_or_name_an_alternative(world),
         cli::compatibility::kubectl_habits_work_or_name_an_alternative(world),
+        cli::stack_commands::stack_is_scaled_and_its_logs_are_followed(world),
+        cli::stack_commands::lists_are_printed_as_one_json_document(world),
         cli::custom_commands::commands_handle_custom_kinds(world),
         cli::compatibility::objects_are_found_without_a_kind(world),
         cli::compatibility::imperative_commands_create_and_wait(world),

@@ -42,6 +42,8 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("chaos run", &["scenario.yaml --dry-run", "scenario.yaml --yes --directory report"]),
     ("chaos isolate", &["host2 --for 30s --yes"]),
     ("stack deploy", &["-c compose.yaml shop", "-c compose.yaml --dry-run -o yaml shop"]),
+    ("stack logs", &["shop", "-f --tail 20 shop web worker"]),
+    ("stack scale", &["shop web=5 worker=0"]),
     ("upgrade", &["skein_*.deb"]),
     ("kubeconfig", &["--merge", "--user jane --ttl 30d --default-namespace shop"]),
     ("credential revoke", &["3f9c2a7be01d4c56", "--user jane", "legacy"]),

@@ -1,6 +1,7 @@
 //! `skein logs`: selects containers, and prints or follows their logs.
 
 mod deleted;
+mod group;
 mod source;
 
 use std::time::Duration;
@@ -8,13 +9,16 @@ use std::time::Duration;
 use api::Object;
 use clap::Args;
 use jiff::Timestamp;
+use serde_json::Value;
 use tokio::sync::mpsc;
 
 use super::durations::seconds;
 use super::kubernetes::resources;
+use super::listing::ListFormat;
 use super::{CommandError, Scope, pods, why};
 use crate::client::{Client, ClientError, escape, spawn};
 use crate::output;
+pub use group::GroupLogs;
 use source::{Chunk, Source};
 
 /// How often to poll for the container's exit, and the interval.
@@ -54,6 +58,9 @@ pub struct Logs {
     /// Show the logs of a deleted pod, by name or ID. Without a pod, list the deleted pods whose logs are kept.
     #[arg(long, conflicts_with_all = ["selector", "follow", "until", "split_streams"])]
     deleted: bool,
+    /// Output format of the list of deleted pods.
+    #[arg(short, long, value_name = "FORMAT", requires = "deleted", conflicts_with_all = ["pod", "selector"])]
+    output: Option<ListFormat>,
     /// Number of lines to show from the end; -1 or "all" shows all.
     #[arg(long, allow_negative_numbers = true, value_parser = line_count)]
     tail: Option<i64>,
@@ -247,7 +254,6 @@ impl Logs {
         query
     }
 
-    /// Prints the logs of several containers sequentially or, when following, interleaved as lines arrive.
     async fn print_several(&self, client: &Client) -> Result<(), CommandError> {
         let namespace = &self.scope.namespace;
         let kind = resources::kind("pods")?;
@@ -270,15 +276,30 @@ impl Logs {
         };
 
         let tail = self.tail.or(self.selector.is_some().then_some(DEFAULT_SELECTOR_TAIL));
+        let has_prefix = self.prefix || self.all_pods;
+        let prefix = |pod: &str, container: &str| {
+            if has_prefix { format!("[pod/{pod}/{container}] ") } else { String::new() }
+        };
+
+        self.print_pods(client, &pods, tail, prefix).await
+    }
+
+    /// Prints the logs of several containers sequentially or, when following, interleaved as lines arrive.
+    async fn print_pods(
+        &self,
+        client: &Client,
+        pods: &[Value],
+        tail: Option<i64>,
+        prefix_of: impl Fn(&str, &str) -> String,
+    ) -> Result<(), CommandError> {
         let (lines, receiver) = mpsc::channel(16);
 
         let mut failure = None;
         let mut outcome = Ok(());
-        for pod in &pods {
+        for pod in pods {
             let name = pod["metadata"]["name"].as_str().unwrap_or("");
             for container in pods::containers(pod, self.container.as_deref(), self.all_containers) {
-                let has_prefix = self.prefix || self.all_pods;
-                let prefix = if has_prefix { format!("[pod/{name}/{container}] ") } else { String::new() };
+                let prefix = prefix_of(name, &container);
                 let label = format!("{name}/{container}");
                 match Source::open(self, client, &Object(pod.clone()), &container, tail).await {
                     Ok(body) if self.follow => spawn(forward_lines(body, label, prefix, lines.clone())),

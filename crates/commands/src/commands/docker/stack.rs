@@ -1,8 +1,10 @@
 //! `skein stack`: runs a Compose file across the cluster. `docker_compat::stack` decides what its objects are.
 
 mod deploy;
+mod logs;
 mod nodes;
 mod project;
+mod scale;
 mod shipping;
 mod waiting;
 
@@ -17,11 +19,13 @@ use api::typed::{
 use clap::{Args, Subcommand};
 use docker_compat::stack::{SERVICE, STACK, check_name};
 use hyper::Method;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::operations;
 use crate::client::{Client, ClientError};
 use crate::commands::kubernetes::resources;
+use crate::commands::listing::ListOutput;
 use crate::commands::{CommandError, Scope, if_allowed, namespace_flag, pods, why};
 use crate::output;
 
@@ -37,11 +41,20 @@ pub enum Stack {
     Deploy(deploy::Deploy),
     /// List stacks.
     #[command(visible_alias = "list")]
-    Ls(Scope),
+    Ls {
+        #[command(flatten)]
+        scope: Scope,
+        #[command(flatten)]
+        output: ListOutput,
+    },
     /// List the services of a stack.
-    Services(Named),
+    Services(Listed),
     /// List the pods of a stack.
-    Ps(Named),
+    Ps(Listed),
+    /// Print the logs of a stack's services.
+    Logs(logs::Logs),
+    /// Set the number of replicas of services, until the next deploy.
+    Scale(scale::Scale),
     /// Remove stacks. Their volumes are kept.
     #[command(visible_aliases = ["remove", "down"])]
     Rm {
@@ -62,13 +75,53 @@ pub struct Named {
     scope: Scope,
 }
 
+#[derive(Debug, Args)]
+pub struct Listed {
+    #[command(flatten)]
+    named: Named,
+    #[command(flatten)]
+    output: ListOutput,
+}
+
+/// A row of `stack ls`.
+#[derive(Default, Serialize)]
+struct StackRow {
+    name: String,
+    services: usize,
+    ready: usize,
+}
+
+/// A row of `stack services`.
+#[derive(Serialize)]
+struct ServiceRow {
+    service: String,
+    workload: String,
+    ready: i64,
+    replicas: i64,
+    image: String,
+    ports: Vec<String>,
+}
+
+/// A row of `stack ps`.
+#[derive(Serialize)]
+struct PodRow {
+    service: String,
+    pod: String,
+    node: String,
+    state: String,
+    restarts: i64,
+    error: Option<String>,
+}
+
 impl Stack {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         match self {
             Stack::Deploy(deploy) => deploy.run(client).await,
-            Stack::Ls(scope) => ls(client, &scope.namespace).await,
-            Stack::Services(named) => named.in_cluster(client).services().await,
-            Stack::Ps(named) => named.in_cluster(client).ps().await,
+            Stack::Ls { scope, output } => ls(client, &scope.namespace, output).await,
+            Stack::Services(Listed { named, output }) => named.in_cluster(client).services(output).await,
+            Stack::Ps(Listed { named, output }) => named.in_cluster(client).ps(output).await,
+            Stack::Logs(logs) => logs.run(client).await,
+            Stack::Scale(scale) => scale.run(client).await,
             Stack::Rm { stacks, scope } => {
                 for name in &stacks {
                     DeployedStack { client, namespace: &scope.namespace, name }.rm().await?;
@@ -113,13 +166,39 @@ async fn list(
     Ok(objects)
 }
 
+fn not_found(namespace: &str, stack: &str) -> CommandError {
+    let scope = namespace_flag(namespace);
+    CommandError::NotFound(format!("stack {stack} not found: list stacks with 'skein stack ls{scope}'"))
+}
+
 fn kind_of(object: &Object) -> Result<&'static Kind, CommandError> {
     resources::kind(object.kind())
 }
 
-fn print_table(headers: &[&str], mut rows: Vec<Vec<String>>) {
-    rows.sort();
-    output::print(&output::layout(&Vec::from_iter(headers.iter().map(|header| header.to_string())), &rows));
+/// The workload of a service.
+fn find_service<'a>(stack: &str, workloads: &'a [Object], service: &str) -> Result<&'a Object, CommandError> {
+    workloads.iter().find(|workload| workload.label(SERVICE) == Some(service)).ok_or_else(|| {
+        let mut names: Vec<&str> = workloads.iter().filter_map(|workload| workload.label(SERVICE)).collect();
+        names.sort_unstable();
+
+        CommandError::NotFound(format!(
+            "stack {stack} has no service {service}: its services are {}",
+            names.join(", ")
+        ))
+    })
+}
+
+/// Prints the rows in the order of their cells.
+fn print_rows<T: Serialize>(
+    format: ListOutput,
+    headers: &[&str],
+    mut rows: Vec<T>,
+    cells: impl Fn(&T) -> Vec<String>,
+) {
+    rows.sort_by_cached_key(&cells);
+
+    let headers: Vec<String> = headers.iter().map(ToString::to_string).collect();
+    format.print(&rows, || output::layout(&headers, &rows.iter().map(&cells).collect::<Vec<_>>()));
 }
 
 /// How many of its pods are ready or have completed, and how many it should have.
@@ -132,18 +211,22 @@ fn pod_counts(workload: &Object) -> (i64, i64) {
     (workload.int(ready_path) + workload.int("/status/ready"), workload.int(desired_path))
 }
 
-async fn ls(client: &Client, namespace: &str) -> Result<(), CommandError> {
-    let mut stacks: BTreeMap<String, (usize, usize)> = BTreeMap::new();
+async fn ls(client: &Client, namespace: &str, format: ListOutput) -> Result<(), CommandError> {
+    let mut stacks: BTreeMap<String, StackRow> = BTreeMap::new();
     for workload in list(client, &WORKLOAD_KINDS, namespace, Some(STACK)).await? {
-        let (total, ready) = stacks.entry(workload.label(STACK).unwrap_or("").into()).or_default();
+        let name = workload.label(STACK).unwrap_or("");
         let (running, desired) = pod_counts(&workload);
-        *total += 1;
-        *ready += usize::from(running >= desired);
+
+        let row = stacks
+            .entry(name.into())
+            .or_insert_with(|| StackRow { name: name.into(), ..StackRow::default() });
+        row.services += 1;
+        row.ready += usize::from(running >= desired);
     }
 
-    let rows =
-        stacks.into_iter().map(|(name, (total, ready))| vec![name, total.to_string(), ready.to_string()]);
-    print_table(&["NAME", "SERVICES", "READY"], rows.collect());
+    print_rows(format, &["NAME", "SERVICES", "READY"], stacks.into_values().collect(), |row: &StackRow| {
+        vec![row.name.clone(), row.services.to_string(), row.ready.to_string()]
+    });
     Ok(())
 }
 
@@ -162,11 +245,7 @@ impl DeployedStack<'_> {
     }
 
     fn not_found(self) -> CommandError {
-        let scope = namespace_flag(self.namespace);
-        CommandError::NotFound(format!(
-            "stack {} not found: list stacks with 'skein stack ls{scope}'",
-            self.name
-        ))
+        not_found(self.namespace, self.name)
     }
 
     async fn workloads(self) -> Result<Vec<Object>, CommandError> {
@@ -175,7 +254,7 @@ impl DeployedStack<'_> {
             .ok_or_else(|| self.not_found())
     }
 
-    async fn services(self) -> Result<(), CommandError> {
+    async fn services(self, format: ListOutput) -> Result<(), CommandError> {
         let stack_services = self.list_owned(&[Service::KIND]).await?;
         let rows = self.workloads().await?.into_iter().map(|workload| {
             let workload_services = stack_services.iter().filter(|service| service.name() == workload.name());
@@ -196,20 +275,35 @@ impl DeployedStack<'_> {
             );
 
             let (running, desired) = pod_counts(&workload);
-            vec![
-                workload.label(SERVICE).unwrap_or("").into(),
-                format!("{}/{}", workload.kind().to_lowercase(), workload.name()),
-                format!("{running}/{desired}"),
-                workload.text("/spec/template/spec/containers/0/image").into(),
-                ports.collect::<Vec<_>>().join(", "),
-            ]
+            ServiceRow {
+                service: workload.label(SERVICE).unwrap_or("").into(),
+                workload: format!("{}/{}", workload.kind().to_lowercase(), workload.name()),
+                ready: running,
+                replicas: desired,
+                image: workload.text("/spec/template/spec/containers/0/image").into(),
+                ports: ports.collect(),
+            }
         });
 
-        print_table(&["SERVICE", "WORKLOAD", "REPLICAS", "IMAGE", "PORTS"], rows.collect());
+        print_rows(
+            format,
+            &["SERVICE", "WORKLOAD", "REPLICAS", "IMAGE", "PORTS"],
+            rows.collect(),
+            |row: &ServiceRow| {
+                let replicas = format!("{}/{}", row.ready, row.replicas);
+                vec![
+                    row.service.clone(),
+                    row.workload.clone(),
+                    replicas,
+                    row.image.clone(),
+                    row.ports.join(", "),
+                ]
+            },
+        );
         Ok(())
     }
 
-    async fn ps(self) -> Result<(), CommandError> {
+    async fn ps(self, format: ListOutput) -> Result<(), CommandError> {
         let workloads = self.workloads().await?;
         let stack_pods = self.list_owned(&[Pod::KIND]).await?;
 
@@ -222,17 +316,21 @@ impl DeployedStack<'_> {
                 phase => phase,
             };
 
-            rows.push(vec![
-                pod.label(SERVICE).unwrap_or("").into(),
-                pod.name().into(),
-                pod.text("/spec/nodeName").into(),
-                state.into(),
-                pod.int("/status/containerStatuses/0/restartCount").to_string(),
-                output::one_line(&problem.unwrap_or_default()),
-            ]);
+            rows.push(PodRow {
+                service: pod.label(SERVICE).unwrap_or("").into(),
+                pod: pod.name().into(),
+                node: pod.text("/spec/nodeName").into(),
+                state: state.into(),
+                restarts: pod.int("/status/containerStatuses/0/restartCount"),
+                error: problem,
+            });
         }
 
-        print_table(&["SERVICE", "POD", "NODE", "STATE", "RESTARTS", "ERROR"], rows);
+        print_rows(format, &["SERVICE", "POD", "NODE", "STATE", "RESTARTS", "ERROR"], rows, |row| {
+            let restarts = row.restarts.to_string();
+            let error = row.error.clone().unwrap_or_default();
+            vec![row.service.clone(), row.pod.clone(), row.node.clone(), row.state.clone(), restarts, error]
+        });
 
         for workload in &workloads {
             if stack_pods.iter().all(|pod| pod.label(SERVICE) != workload.label(SERVICE)) {

@@ -7,6 +7,7 @@ use api::skein_v1::{DeletedPod, DeletedPods, Endpoint};
 
 use super::{Logs, Source, print_lines};
 use crate::client::{Client, ClientError, escape};
+use crate::commands::listing::print_json;
 use crate::commands::{CommandError, namespace_flag};
 use crate::output;
 
@@ -38,6 +39,7 @@ pub async fn run(logs: &Logs, client: &Client) -> Result<(), CommandError> {
     }
 
     match (&logs.pod, deleted_pods.pods.as_slice()) {
+        (None, pods) if logs.output.is_some() => print_json(&pods),
         (None, []) => eprintln!("No logs of deleted pods are kept in namespace {namespace}."),
         (None, pods) => output::print(&table(pods)),
         (Some(word), []) => {

@@ -7,6 +7,8 @@ mod agent_command;
 #[cfg(node)]
 mod allocator;
 mod console;
+#[cfg(test)]
+mod conventions;
 #[cfg(node)]
 mod logging;
 #[cfg(node)]

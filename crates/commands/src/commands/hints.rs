@@ -22,6 +22,7 @@ const INIT: Hint = Instead("'skein init' creates a cluster with this machine as 
 const JOIN: Hint = Instead("'skein token create' prints the command that joins another node");
 const TOKENS_EXPIRE: Hint = Instead("a join token expires after one hour, or when a node is removed");
 const LEAVE: Hint = Instead("to remove a node, run 'skein node drain NAME', then 'skein node rm NAME'");
+const REBOOT: Hint = Instead("run 'reboot' on the node itself, one node at a time");
 const NODES: Hint = Instead("'skein node ls' lists the nodes");
 const STATUS: Hint = Instead("'skein cluster status' shows the cluster and its nodes");
 const SNAPSHOT: Hint = Instead("'skein snapshot save FILE' saves the cluster state to a file");
@@ -84,8 +85,11 @@ const HINTS: &[(&str, Hint)] = &[
     ("service ls", SERVICES),
     ("service list", SERVICES),
     ("service ps", Instead("'skein get pods -o wide' lists the pods and their nodes")),
-    ("service logs", Instead("use 'skein logs deployment/NAME'")),
-    ("service scale", Instead("use 'skein scale deployment/NAME --replicas=3'")),
+    ("service logs", Instead("use 'skein stack logs shop web', or 'skein logs deployment/NAME'")),
+    (
+        "service scale",
+        Instead("use 'skein stack scale shop web=3', or 'skein scale deployment/NAME --replicas=3'"),
+    ),
     ("service rm", Instead("use 'skein delete deployment/NAME service/NAME'")),
     ("service inspect", Instead("use 'skein describe deployment/NAME'")),
     (
@@ -162,6 +166,8 @@ const HINTS: &[(&str, Hint)] = &[
     ("machine", NODES),
     ("deploy", Instead("use 'skein apply -f FILE'")),
     ("node add", JOIN),
+    ("node reboot", REBOOT),
+    ("node restart", REBOOT),
     ("cluster init", INIT),
     ("cluster create", INIT),
     (

@@ -10,6 +10,7 @@ use clap::{Command, FromArgMatches};
 use super::{Skein, help, hints};
 
 mod docker_syntax;
+mod suggestions;
 
 /// The arguments are not a valid command.
 #[derive(Debug)]
@@ -72,11 +73,11 @@ fn parse_as(command: Command, arguments: Vec<OsString>) -> Result<Skein, ParseEr
             return ParseError::Hint(hint);
         }
 
-        if error.get(ContextKind::SuggestedSubcommand).is_none()
-            && let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand)
-            && let Some(suggestion) = nearest(typed, command.get_subcommands().map(Command::get_name))
+        error.remove(ContextKind::SuggestedSubcommand);
+        if let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand)
+            && let Some(suggestion) = suggestions::find(&command, &words, typed)
         {
-            error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![suggestion.into()]));
+            error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![suggestion]));
         }
 
         ParseError::Clap(error)
@@ -208,7 +209,7 @@ mod tests {
             assert!(read(kubectls).contains("command: Create("), "{}", read(kubectls));
         }
 
-        assert!(read("create deplyoment a --image=b").contains("'deployment'"));
+        assert!(read("create deplyoment a --image=b").contains("'skein create deployment'"));
         assert!(read("run --rm=maybe a").contains("unexpected value"));
     }
 
@@ -222,10 +223,17 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_suggested_only_for_a_typo() {
-        for (typed, expected) in
-            [("gte pods", "'get'"), ("descirbe pod a", "'describe'"), ("node lss", "'ls'")]
-        {
+    fn a_suggestion_is_a_whole_command() {
+        for (typed, expected) in [
+            ("gte pods", "'skein get'"),
+            ("descirbe pod a", "'skein describe'"),
+            ("desc pod a", "'skein describe'"),
+            ("node lss", "'skein node ls'"),
+            ("-n a stack log shop", "'skein stack logs'"),
+            ("cluster tls-san lst", "'skein cluster tls-san ls'"),
+            ("node logs", "'skein logs'"),
+            ("cluster config", "'skein config'"),
+        ] {
             assert!(
                 read(typed).contains(&format!("a similar subcommand exists: {expected}")),
                 "{}",
@@ -234,5 +242,41 @@ mod tests {
         }
 
         assert!(!read("xyzzy").contains("similar"), "{}", read("xyzzy"));
+    }
+
+    #[test]
+    fn a_destructive_command_is_never_suggested() {
+        for typed in
+            ["node rest", "node res a", "node delete a", "stack dwon a", "volume prun", "delet pod a"]
+        {
+            let error = read(typed);
+            assert!(error.contains("unrecognized subcommand") && !error.contains("similar"), "{error}");
+        }
+
+        assert!(!read("node reboot a").contains("reset"), "{}", read("node reboot a"));
+    }
+
+    #[test]
+    fn json_output_is_refused_where_it_would_be_ignored() {
+        for typed in [
+            "ps -q",
+            "ps --format json",
+            "volume ls -q",
+            "network ls --format json",
+            "history -q a",
+            "events --format json",
+            "doctor --bundle a",
+            "top nodes --no-headers",
+            "logs a",
+            "logs --deleted a",
+            "auth can-i get pods",
+            "auth can-i --list -q",
+            "diff -f a.yaml",
+        ] {
+            assert!(read(typed).starts_with("Skein {"), "{}", read(typed));
+
+            let error = read(&format!("{typed} -o json"));
+            assert!(error.contains("cannot be used with"), "{typed}: {error}");
+        }
     }
 }

@@ -268,6 +268,8 @@ fn users_see_and_share_their_own_repositories(ann: &Laptop<'_>, bob: &Laptop<'_>
 
     ann.prints("skein repository share ann/app --write bob", "written by bob");
     ann.prints("skein repository ls", "bob");
+    ann.prints("skein repository ls -o json", r#""name": "ann/app""#);
+    ann.fails(&format!("skein rmi {REGISTRY}/ann/app:1"), "only an administrator");
     bob.prints(
         &bob.build(&format!("-t {REGISTRY}/ann/app:2"), &format!("FROM {REGISTRY}/ann/app:1")),
         "Built",

@@ -17,8 +17,8 @@ use hyper::Method;
 use serde_json::Value;
 
 use crate::client::{Client, ClientError, escape};
-use crate::commands::CommandError;
 use crate::commands::kubernetes::resources;
+use crate::commands::{CommandError, if_allowed};
 use crate::output;
 pub use docker_compat::image::short_name;
 use docker_compat::image::{familiar_name, familiar_parts};
@@ -136,7 +136,10 @@ fn align_columns(lines: &[String]) -> String {
 impl Rmi {
     /// Prints Docker's output.
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let pods = client.get(&resources::kind("pods")?.path(None)).await?;
+        self.check_permission(client).await?;
+
+        // The pods only serve a warning.
+        let pods = if_allowed(client.get(&resources::kind("pods")?.path(None)).await)?.unwrap_or_default();
         self.remove_each(client, |name, removed| {
             for reference in &removed.untagged {
                 println!("Untagged: {}", familiar_name(reference));
@@ -158,7 +161,19 @@ impl Rmi {
 
     /// Prints the output of `skein image`, in the same format as for other objects.
     pub async fn run_as_object(self, client: &Client) -> Result<(), CommandError> {
+        self.check_permission(client).await?;
         self.remove_each(client, |name, _| println!("image/{name} removed")).await
+    }
+
+    async fn check_permission(&self, client: &Client) -> Result<(), CommandError> {
+        if own::is_allowed(client, "delete", "images").await? {
+            return Ok(());
+        }
+
+        Err(CommandError::Failed(format!(
+            "only an administrator, or a user who may delete images in the whole cluster, can remove an image, even your own: ask one to run 'skein rmi {}'",
+            self.names.join(" ")
+        )))
     }
 
     /// Continues with the other images if one cannot be removed.

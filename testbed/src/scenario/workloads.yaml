@@ -49,6 +49,11 @@ spec:
   selector: {app: database}
   ports: [{port: 80}]
 ---
+apiVersion: v1
+kind: Service
+metadata: {name: fenced, namespace: chaos}
+spec: {clusterIP: None, selector: {app: fenced}}
+---
 # Fenced pods that record their progress on their node's disk, where no network fault can hide or delay it.
 apiVersion: apps/v1
 kind: StatefulSet

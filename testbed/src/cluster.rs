@@ -239,6 +239,11 @@ impl Cluster {
         self.inner.leader_and_voters().map(|(leader, _)| leader)
     }
 
+    /// The nodes whose agent runs, least impaired first.
+    pub fn serving_nodes(&self) -> Vec<String> {
+        self.inner.serving_hosts().iter().map(|host| host.name().to_owned()).collect()
+    }
+
     /// The output of `skein ARGS -o json` on the first node that answers.
     pub fn query(&self, args: &[&str]) -> Result<Value, ClusterError> {
         self.inner.query(args)

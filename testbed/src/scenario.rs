@@ -3,8 +3,9 @@
 
 mod checks;
 mod deploy;
+mod diagnosis;
 mod freshness;
-mod greedy;
+pub(crate) mod greedy;
 mod nemesis;
 mod plan;
 mod play;
@@ -158,14 +159,26 @@ pub fn chaos(args: &ChaosArgs) -> ExitCode {
     }
 
     let seed = args.seed.unwrap_or_else(|| u64::from(std::process::id()));
+
+    // A virtual machine sets its clock from a hardware clock that counts whole seconds.
+    let skew_ms = if matches!(args.common.driver, DriverKind::Qemu) { 2000 } else { 0 };
+    let chaos = Chaos {
+        seed,
+        duration: args.minutes,
+        budget: Budget { total: args.max_total_outage, longest: args.max_outage },
+        sabotage: &args.sabotage,
+        has_slow_cpu: args.slow_cpu,
+        has_greedy_client: args.common.greedy_client,
+        has_own_application: args.file.is_some(),
+        skew_ms,
+    };
+
     if let Some(count) = args.plan {
         terminal::print(&format!(
             "The plan for --seed {seed}. {{0}}, {{1}}, ... are an episode's nodes, and {{rest}} is all but {{0}}."
         ));
 
-        for (number, episode) in
-            (1..=count).zip(plan::Plan::new(seed, scenario.nodes).with_slow_cpu(args.slow_cpu))
-        {
+        for (number, episode) in (1..=count).zip(chaos.plan(scenario.nodes)) {
             terminal::print(&format!("{number}. {episode}"));
         }
 
@@ -177,18 +190,6 @@ pub fn chaos(args: &ChaosArgs) -> ExitCode {
             "The scenario's timeline and budgets are not used: see --max-outage and --max-total-outage.",
         );
     }
-
-    // A virtual machine sets its clock from a hardware clock that counts whole seconds.
-    let skew_ms = if matches!(args.common.driver, DriverKind::Qemu) { 2000 } else { 0 };
-    let chaos = Chaos {
-        seed,
-        duration: args.minutes,
-        budget: Budget { total: args.max_total_outage, longest: args.max_outage },
-        sabotage: &args.sabotage,
-        has_slow_cpu: args.slow_cpu,
-        has_greedy_client: args.common.greedy_client,
-        skew_ms,
-    };
 
     run_on_new_cluster(&args.common, "chaos-run", &scenario, seed, |session| {
         play::chaos(session, &scenario, &chaos)

@@ -16,7 +16,7 @@ use super::session::{COMMAND_LIMIT, OnNodes, RunError, Session, json_items, text
 use crate::clock;
 
 const WITNESS_MANIFEST: &str = include_str!("freshness.yaml");
-const NAMESPACE: &str = "testbed-freshness";
+pub const NAMESPACE: &str = "testbed-freshness";
 /// The settings rotate. With only two, a node that has missed two changes would look current.
 const SETTING_COUNT: u16 = 3;
 /// The first of the witness's ports that the Service's `endpoint` port leads to in turn.

@@ -9,24 +9,32 @@ use scenario::step::{self, Action};
 
 use super::checks::ConvergenceWait;
 use super::deploy;
+use super::diagnosis::Sampler;
 use super::plan::{self, Episode, Step, Victim};
 use super::session::{COMMAND_LIMIT, OnNodes, RunError, Session, json_items, text_at};
-use super::workloads::Workloads;
+use super::workloads::{DATABASE_NODE, Workloads};
 use crate::cluster::NodeState;
 use crate::testbed::MAX_HOSTS;
 
 const FENCING_TIMEOUT: Duration = Duration::from_secs(90);
-/// Longer than the five minutes for which eviction pauses and restarts back off.
+/// Longer than the five minutes for which eviction pauses, restarts back off and a warning stays listed.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(330);
 
 pub struct Nemesis<'r> {
     pub session: &'r Session,
     pub observer: &'r Observer,
     pub workloads: &'r Workloads,
+    pub sampler: &'r Sampler,
     pub probers: &'r [Prober],
     pub rng: StdRng,
     pub executed_steps: usize,
     pub failures: Vec<String>,
+}
+
+/// The end of a wait for convergence.
+pub struct Settling {
+    pub has_converged: bool,
+    pub end_ms: u64,
 }
 
 fn is_fenced(pod: &Pod) -> bool {
@@ -43,7 +51,12 @@ impl Nemesis<'_> {
 
         let heal_result = self.heal();
         self.tolerate(heal_result)?;
-        self.settle(SETTLE_TIMEOUT)
+
+        let settling = self.settle(SETTLE_TIMEOUT)?;
+        if settling.has_converged {
+            self.sampler.await_empty_list(self.session, settling.end_ms, SETTLE_TIMEOUT)?;
+        }
+        Ok(settling.has_converged)
     }
 
     /// Records a failure and continues, unless it is an interrupt.
@@ -69,6 +82,7 @@ impl Nemesis<'_> {
         let candidates: Vec<String> = match episode.victim {
             Victim::Leader => self.session.cluster.leader().into_iter().collect(),
             Victim::Fenced => self.pods()?.into_iter().filter(is_fenced).map(|pod| pod.node).collect(),
+            Victim::Database => vec![DATABASE_NODE.to_owned()],
             Victim::Random => Vec::new(),
         };
 
@@ -80,7 +94,7 @@ impl Nemesis<'_> {
         self.executed_steps += 1;
         let action: Action =
             text.parse().map_err(|error: String| RunError::expected("a valid step", error))?;
-        action.execute(self.session, &mut self.rng)
+        self.sampler.record_step(self.session, &action, || action.execute(self.session, &mut self.rng))
     }
 
     fn step(&mut self, step: &Step, nodes: &[String]) -> Result<(), RunError> {
@@ -96,6 +110,8 @@ impl Nemesis<'_> {
                     Ok(if have_moved { Ok(()) } else { Err(format!("{pods:?}")) })
                 })
             }
+            Step::AwaitListing => self.sampler.await_listing(self.session),
+            Step::Outlast => self.sampler.outlast(self.session),
             Step::Rollout(choice) => {
                 let args = ["get", "deployments,statefulsets", "-A"];
                 let list = self.session.json(&self.session.api_node()?, &args)?;
@@ -171,7 +187,7 @@ impl Nemesis<'_> {
     }
 
     /// Waits for convergence, then records the state of the cluster.
-    pub fn settle(&mut self, timeout: Duration) -> Result<bool, RunError> {
+    pub fn settle(&mut self, timeout: Duration) -> Result<Settling, RunError> {
         let session = self.session;
         let at_ms = self.session.now_ms();
         let mut problems = Vec::new();
@@ -200,6 +216,6 @@ impl Nemesis<'_> {
         self.tolerate(self.workloads.record_holders(session))?;
         self.tolerate(self.workloads.record_change(session))?;
 
-        Ok(has_converged)
+        Ok(Settling { has_converged, end_ms: at_ms + took_ms })
     }
 }

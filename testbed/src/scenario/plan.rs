@@ -5,12 +5,16 @@
 //! cluster, after its successor has joined and it has been drained, and never the one with the database's
 //! volume. A pause is shorter than a fencing lease and overlaps no other fault.
 
+mod held;
+
 use std::fmt;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
+
+use held::HeldEpisodes;
 
 const MAX_PAUSE_MS: u64 = 6000;
 /// The largest offset of a clock that has merely drifted.
@@ -23,6 +27,8 @@ pub enum Victim {
     Leader,
     /// The node of a fenced pod.
     Fenced,
+    /// The node that the built-in database cannot leave.
+    Database,
     Random,
 }
 
@@ -33,6 +39,10 @@ pub enum Step {
     Wait(Duration),
     /// Waits until the fenced pods of the first node run elsewhere.
     AwaitFencing,
+    /// Waits until the episode's faults are in the list of problems, or should have been.
+    AwaitListing,
+    /// Waits until the episode's faults, and the outages that they cause, must be in the list of problems.
+    Outlast,
     /// Restarts the workload that this number selects.
     Rollout(usize),
     /// Changes endpoints and a policy while the episode's fault lasts.
@@ -76,8 +86,9 @@ enum Theme {
 pub struct Plan {
     rng: StdRng,
     nodes: usize,
-    has_started: bool,
+    episode_count: usize,
     has_slow_cpu: bool,
+    held: Option<HeldEpisodes>,
     themes: Vec<Theme>,
     faults: Vec<String>,
     /// Faults that leave a node alive and connected.
@@ -89,8 +100,9 @@ impl Plan {
         Plan {
             rng: StdRng::seed_from_u64(seed),
             nodes,
-            has_started: false,
+            episode_count: 0,
             has_slow_cpu: false,
+            held: Some(HeldEpisodes::new(seed, nodes)),
             themes: Vec::new(),
             faults: Vec::new(),
             local_faults: Vec::new(),
@@ -99,6 +111,11 @@ impl Plan {
 
     pub fn with_slow_cpu(self, has_slow_cpu: bool) -> Plan {
         Plan { has_slow_cpu, ..self }
+    }
+
+    /// An outage budget was chosen for short faults, which a held one would exceed.
+    pub fn with_outage_budget(self, has_budget: bool) -> Plan {
+        Plan { held: self.held.filter(|_| !has_budget), ..self }
     }
 
     fn next_theme(&mut self) -> Theme {
@@ -231,15 +248,24 @@ impl Plan {
     }
 
     fn next_episode(&mut self) -> Episode {
+        self.episode_count += 1;
+        if let Some(episode) = self.held.as_mut().and_then(|held| held.episode(self.episode_count)) {
+            return episode;
+        }
+
         let mut order: Vec<usize> = (0..self.nodes).collect();
         order.shuffle(&mut self.rng);
 
-        // Every run starts by isolating a fenced pod, so that the fencing checker has data to check.
-        if !self.has_started {
-            self.has_started = true;
+        // Every run starts by isolating a fenced pod, so that the checkers of fencing and diagnosis have data.
+        if self.episode_count == 1 {
             let isolate = Step::Do("partition {0} {rest}".to_owned());
-            let steps =
-                vec![self.random_wait(2000, 2000), isolate, Step::AwaitFencing, self.random_wait(2000, 2000)];
+            let steps = vec![
+                self.random_wait(2000, 2000),
+                isolate,
+                Step::AwaitFencing,
+                self.random_wait(2000, 2000),
+                Step::AwaitListing,
+            ];
             return Episode { victim: Victim::Fenced, order, steps };
         }
 
@@ -267,6 +293,7 @@ impl fmt::Display for Episode {
         let victim = match self.victim {
             Victim::Leader => "the leader",
             Victim::Fenced => "the node of a fenced pod",
+            Victim::Database => "the node of the database",
             Victim::Random => "a random node",
         };
 
@@ -274,6 +301,8 @@ impl fmt::Display for Episode {
             Step::Do(text) => text.clone(),
             Step::Wait(duration) => format!("wait {duration:?}"),
             Step::AwaitFencing => "wait for the pod's replacement".to_owned(),
+            Step::AwaitListing => "wait until it is listed".to_owned(),
+            Step::Outlast => "hold until it must be listed".to_owned(),
             Step::Rollout(_) => "rollout".to_owned(),
             Step::CheckFreshness => "check-freshness".to_owned(),
             Step::Replace => "replace a node".to_owned(),
@@ -309,7 +338,9 @@ mod tests {
                 for step in &episode.steps {
                     let Step::Do(text) = step else { continue };
                     bind_roles(text, &nodes).parse::<Action>().unwrap();
-                    verbs.insert(text.split(" {").next().unwrap().to_owned());
+                    if !text.starts_with("skein ") {
+                        verbs.insert(text.split(" {").next().unwrap().to_owned());
+                    }
 
                     if text.starts_with("pause") {
                         assert!(matches!(episode.steps[..], [_, Step::Wait(wait), _] if wait.as_secs() < 9));
@@ -319,6 +350,19 @@ mod tests {
 
             assert_eq!(verbs.len(), 15, "{verbs:?}");
         }
+    }
+
+    #[test]
+    fn held_episodes_start_late_and_leave_the_others_unchanged() {
+        let is_held = |episode: &Episode| {
+            episode.steps.contains(&Step::Outlast) || episode.to_string().contains("skein stop")
+        };
+        let plan: Vec<Episode> = Plan::new(3, 3).take(55).collect();
+        assert_eq!(plan.iter().position(is_held), Some(5));
+
+        let (held, others): (Vec<Episode>, Vec<Episode>) = plan.into_iter().partition(is_held);
+        assert_eq!(held.len(), 13);
+        assert_eq!(others, Plan::new(3, 3).with_outage_budget(true).take(42).collect::<Vec<_>>());
     }
 
     #[test]

@@ -15,6 +15,7 @@ use serde_json::json;
 
 use super::checks::{self, Histories};
 use super::deploy;
+use super::diagnosis::Sampler;
 use super::freshness::Freshness;
 use super::greedy::GreedyClient;
 use super::nemesis::Nemesis;
@@ -33,8 +34,20 @@ pub struct Chaos<'a> {
     pub sabotage: &'a [Sabotage],
     pub has_slow_cpu: bool,
     pub has_greedy_client: bool,
+    /// The application comes from a scenario file.
+    pub has_own_application: bool,
     /// How far the nodes' clocks may differ.
     pub skew_ms: u64,
+}
+
+impl Chaos<'_> {
+    pub fn plan(&self, nodes: usize) -> Plan {
+        Plan::new(self.seed, nodes).with_slow_cpu(self.has_slow_cpu).with_outage_budget(self.has_budget())
+    }
+
+    fn has_budget(&self) -> bool {
+        self.budget != Budget::default()
+    }
 }
 
 pub fn scenario(
@@ -95,6 +108,9 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
     let workloads = Workloads::install(session, histories)?;
     let greedy_client = chaos.has_greedy_client.then(|| GreedyClient::install(session)).transpose()?;
     deploy::wait_until_ready(session, &probers)?;
+
+    let flood = chaos.has_greedy_client.then_some(chaos.duration);
+    let sampler = Sampler::prepare(session, workloads.database_address(), chaos.has_own_application, flood)?;
     session.begin();
 
     let session = &*session;
@@ -102,14 +118,24 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
     let observer = Observer::default();
     let workloads = &workloads;
     let observer = &observer;
+    let sampler = &sampler;
     let probers = &probers[..];
 
-    let mut nemesis =
-        Nemesis { session, observer, workloads, probers, rng, executed_steps: 0, failures: Vec::new() };
+    let mut nemesis = Nemesis {
+        session,
+        observer,
+        workloads,
+        sampler,
+        probers,
+        rng,
+        executed_steps: 0,
+        failures: Vec::new(),
+    };
     let (play_result, duration_ms) = clock::threads(|scope| {
         let _stop = StopOnDrop(&stop);
         scope.spawn(|| observer.run(session, probers, &stop));
         scope.spawn(|| workloads.run(session, observer, &stop));
+        scope.spawn(|| sampler.run(session, &stop));
         if let Some(client) = &greedy_client {
             scope.spawn(|| client.run(session, chaos.duration, &stop));
         }
@@ -119,7 +145,8 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
     let probes = results(probers, duration_ms);
     let run_checks = || {
         let mut checks = checks::check_all(&workloads.histories.lock(), duration_ms, chaos.skew_ms);
-        if chaos.budget.total.or(chaos.budget.longest).is_some() {
+        checks.push(sampler.check(probers));
+        if chaos.has_budget() {
             checks.extend(probes.iter().map(|probe| budget(probe, chaos.budget)));
         }
         checks
@@ -142,7 +169,7 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
     let mut checks = run_checks();
     checks.push(steps(nemesis.executed_steps, nemesis.failures, final_result.is_err()));
 
-    let histories = json!({"probes": samples(probers), "workloads": &*workloads.histories.lock()});
+    let histories = json!({"probes": samples(probers), "workloads": &*workloads.histories.lock(), "diagnosis": sampler.history()});
     let mut outcome = Outcome { duration_ms, probes, checks, histories };
     if let Some(client) = &greedy_client {
         client.add_results(&mut outcome);
@@ -161,7 +188,7 @@ fn play_episodes(nemesis: &mut Nemesis<'_>, nodes: usize, chaos: &Chaos<'_>) -> 
     };
     nemesis.tolerate(sabotage(true))?;
 
-    for (index, episode) in Plan::new(chaos.seed, nodes).with_slow_cpu(chaos.has_slow_cpu).enumerate() {
+    for (index, episode) in chaos.plan(nodes).enumerate() {
         session.note(format!("episode {}", index + 1));
         if !nemesis.play(&episode)? || Duration::from_millis(session.now_ms()) >= chaos.duration {
             break;
@@ -170,7 +197,11 @@ fn play_episodes(nemesis: &mut Nemesis<'_>, nodes: usize, chaos: &Chaos<'_>) -> 
 
     if !chaos.sabotage.is_empty() {
         nemesis.tolerate(sabotage(false))?;
-        nemesis.settle(SABOTAGE_SETTLE_TIMEOUT)?;
+        let settling = nemesis.settle(SABOTAGE_SETTLE_TIMEOUT)?;
+
+        if chaos.sabotage.contains(&Sabotage::Diagnosis) {
+            nemesis.sampler.await_empty_list(session, settling.end_ms, SABOTAGE_SETTLE_TIMEOUT)?;
+        }
     }
 
     Ok(())

@@ -6,6 +6,12 @@ use super::workloads::Workloads;
 use super::{freshness, pushes};
 use crate::cluster::NodeState;
 
+const ORPHAN_SERVICE: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: orphan, namespace: chaos}
+spec: {selector: {app: none}, ports: [{port: 80}]}";
+
 /// Each variant has the name of the checker that must fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Sabotage {
@@ -27,6 +33,8 @@ pub enum Sabotage {
     Convergence,
     /// Leave a stray interface.
     Leaks,
+    /// Leave a Service that selects no pod, which no other checker looks at.
+    Diagnosis,
 }
 
 impl Sabotage {
@@ -89,6 +97,9 @@ impl Sabotage {
                 r#"patch deployment guarded -p {"spec":{"template":{"spec":{"nodeSelector":{"no":"node"}}}}}"#,
             ),
             Sabotage::Leaks => run_on_all_nodes("ip link add stray0 type veth peer name stray1"),
+            Sabotage::Diagnosis => {
+                session.skein(&["apply", "-f", "-"], ORPHAN_SERVICE.as_bytes(), COMMAND_LIMIT).map(drop)
+            }
         }
     }
 }

@@ -165,8 +165,9 @@ impl OnNodes for Session {
     }
 
     fn save_diagnostics(&self, directory: &Path) -> io::Result<()> {
-        const DIAGNOSTIC_COMMANDS: [&str; 9] = [
+        const DIAGNOSTIC_COMMANDS: [&str; 10] = [
             "skein cluster status",
+            "skein why -A",
             "skein get pods -A -o wide",
             "skein events -A",
             "skein get endpointslices -A -o yaml",

@@ -18,6 +18,10 @@ use crate::clock;
 use crate::cluster::NodeState;
 
 const MANIFESTS: &str = include_str!("workloads.yaml");
+pub const NAMESPACE: &str = "chaos";
+pub const DATABASE: &str = "database";
+/// The node that the manifests pin the database to.
+pub const DATABASE_NODE: &str = "host1";
 const ADDRESS_POOL: &str = "10.77.0.240-10.77.0.249";
 pub const PROGRESS_LOG: &str = "/srv/chaos/log";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -76,7 +80,7 @@ impl Workloads {
         session.skein(&["apply", "-f", "-"], MANIFESTS.as_bytes(), COMMAND_LIMIT)?;
         let database = session.wait("an address for the database", COMMAND_LIMIT, || {
             let service =
-                session.json(&session.api_node()?, &["get", "service", "database", "-n", "chaos"])?;
+                session.json(&session.api_node()?, &["get", "service", DATABASE, "-n", NAMESPACE])?;
             let address = text_at(&service, "/status/loadBalancer/ingress/0/ip");
             Ok(if address.is_empty() { Err("it is pending".to_owned()) } else { Ok(address.to_owned()) })
         })?;

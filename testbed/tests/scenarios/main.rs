@@ -10,7 +10,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-const CHECKERS: [&str; 11] = [
+const CHECKERS: [&str; 12] = [
     "writes",
     "images",
     "fencing",
@@ -21,6 +21,7 @@ const CHECKERS: [&str; 11] = [
     "convergence",
     "agents",
     "leaks",
+    "diagnosis",
     "steps",
 ];
 
@@ -92,6 +93,7 @@ fn sabotage_fails_every_targeted_checker() {
         "freshness",
         "convergence",
         "leaks",
+        "diagnosis",
     ];
 
     let run = run_testbed(
@@ -99,6 +101,13 @@ fn sabotage_fails_every_targeted_checker() {
         &["chaos", "--minutes", "0.01", "--seed", "1", "--sabotage", &targets.join(",")],
     );
     assert_eq!((run.code, run.checks("failed")), (Some(1), targets.to_vec()), "{}", run.output);
+
+    // The other sabotages leave problems in the list too.
+    assert!(
+        run.report["checks"].to_string().contains("still listed: service/chaos/orphan"),
+        "{}",
+        run.output
+    );
 }
 
 #[test]

@@ -3,10 +3,12 @@
 
 mod attempts;
 mod line;
+mod tail;
 
 use std::collections::VecDeque;
 use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,6 +20,7 @@ use crate::shim::numbered_path;
 
 pub(crate) use attempts::{attempts, prune};
 pub use line::{LogLine, LogStream};
+use tail::{Selection, Tail};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(50);
 const CHUNK_BYTES: usize = 64 << 10;
@@ -140,34 +143,69 @@ impl LogReader {
     }
 
     async fn run(mut self, is_finished: impl Fn() -> bool) {
-        let mut tail = VecDeque::new();
+        let is_open = match self.options.tail {
+            Some(count) => self.send_tail(count).await,
+            None => self.send_existing(0..usize::MAX).await,
+        };
+
+        if is_open && self.options.follow {
+            self.follow(is_finished).await;
+        }
+    }
+
+    /// Sends the wanted lines at these positions. Returns `false` as [`LogReader::send`] does.
+    async fn send_existing(&mut self, positions: Range<usize>) -> bool {
+        let mut position = 0;
         while let Some(lines) = self.next_lines() {
             // Yield, so that skipping most of a long log does not block the thread.
             tokio::task::yield_now().await;
 
             for line in lines {
-                if self.options.tail.is_none() {
+                if !self.is_wanted(&line) {
+                    continue;
+                }
+                if positions.contains(&position) && !self.send(line).await {
+                    return false;
+                }
+                position += 1;
+            }
+        }
+
+        true
+    }
+
+    /// A tail that is too large to hold is only located, and then read again.
+    async fn send_tail(&mut self, count: usize) -> bool {
+        let earlier_paths = self.earlier_paths.clone();
+        let Ok(latest) = self.latest.try_clone() else { return false };
+
+        let mut tail = Tail::new(count);
+        while let Some(lines) = self.next_lines() {
+            tokio::task::yield_now().await;
+            for line in lines.into_iter().filter(|line| self.is_wanted(line)) {
+                tail.push(line);
+            }
+        }
+
+        let positions = match tail.finish() {
+            Selection::Positions(positions) => positions,
+            Selection::Lines(lines) => {
+                // A client that does not read must not keep rotated files on the disk.
+                drop(latest);
+                for line in lines {
                     if !self.send(line).await {
-                        return;
-                    }
-                } else if self.is_wanted(&line) {
-                    tail.push_back(line);
-                    while tail.len() > self.options.tail.unwrap_or(usize::MAX) {
-                        tail.pop_front();
+                        return false;
                     }
                 }
+                return true;
             }
-        }
+        };
 
-        for line in tail {
-            if !self.send(line).await {
-                return;
-            }
-        }
+        self.earlier_paths = earlier_paths;
+        self.latest = latest;
+        let end = if self.options.follow { usize::MAX } else { positions.end };
 
-        if self.options.follow {
-            self.follow(is_finished).await;
-        }
+        self.latest.rewind().is_ok() && self.send_existing(positions.start..end).await
     }
 
     async fn follow(&mut self, is_finished: impl Fn() -> bool) {
@@ -241,6 +279,16 @@ impl LogFiles {
         }
 
         Ok(Self { path: path.to_owned(), files, partial_line: Vec::new() })
+    }
+
+    /// The same open files, which a rotation cannot take away. They share their positions with these.
+    fn try_clone(&self) -> io::Result<Self> {
+        let files = self.files.iter().map(File::try_clone).collect::<io::Result<_>>()?;
+        Ok(Self { path: self.path.clone(), files, partial_line: Vec::new() })
+    }
+
+    fn rewind(&mut self) -> io::Result<()> {
+        self.files.iter_mut().try_for_each(Seek::rewind)
     }
 
     /// The next complete lines, or `None` at the current end of the newest file.

@@ -98,6 +98,12 @@ impl Drop for Entry {
 
         let elapsed = self.started.elapsed();
         self.counter.as_ref().unwrap_or(&UNROUTED).count_request(*status, elapsed);
+        if let Some(counter) = &self.counter
+            && self.endpoint.is_some()
+            && *status != CLIENT_CLOSED_REQUEST
+        {
+            counter.record_outcome(*status, self.started + elapsed);
+        }
 
         let mut line_tail = Vec::with_capacity(256);
         let millis = elapsed.as_millis() as u64;

@@ -28,6 +28,11 @@ impl Finding {
     }
 }
 
+/// Why the proxy cannot serve the certificate in a Secret.
+pub fn certificate_error(secret: &api::Object) -> Option<String> {
+    crate::certificates::from_secret(secret).err()
+}
+
 pub fn review(routes: &Routes) -> Vec<Finding> {
     let mut findings = Vec::new();
 

@@ -1,4 +1,4 @@
-//! Counts the requests of each Ingress, for the agent's metrics.
+//! Counts the requests of each Ingress, for the agent's metrics and its diagnoses.
 //!
 //! A counter belongs to its routes and to their requests in flight, so its series end with the last of them.
 
@@ -7,6 +7,10 @@ use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::clock;
+use crate::outcomes::{History, Outcomes};
 
 static COUNTERS: Mutex<BTreeMap<String, Weak<Counter>>> = Mutex::new(BTreeMap::new());
 
@@ -22,10 +26,20 @@ pub struct Totals {
 
 /// The totals of the existing objects that have had a request, by `NAMESPACE/NAME`.
 pub fn totals() -> BTreeMap<String, Totals> {
-    // Dropping a counter takes the lock, so none may be dropped while it is held.
-    let counters: Vec<Arc<Counter>> = COUNTERS.lock().values().filter_map(Weak::upgrade).collect();
+    counters().iter().filter_map(|counter| Some((counter.owner.clone(), (*counter.totals.lock())?))).collect()
+}
 
-    counters.iter().filter_map(|counter| Some((counter.owner.clone(), (*counter.totals.lock())?))).collect()
+/// The outcomes of the objects that have lately sent a request to a backend, by `NAMESPACE/NAME`.
+pub fn recent_outcomes() -> BTreeMap<String, Outcomes> {
+    let now = clock::now();
+    let entry = |counter: &Arc<Counter>| Some((counter.owner.clone(), counter.history.lock().recent(now)?));
+
+    counters().iter().filter_map(entry).collect()
+}
+
+fn counters() -> Vec<Arc<Counter>> {
+    // Dropping a counter takes the lock, so none may be dropped while it is held.
+    COUNTERS.lock().values().filter_map(Weak::upgrade).collect()
 }
 
 pub struct Counter {
@@ -33,6 +47,7 @@ pub struct Counter {
     pub owner: String,
     /// `None` until the first request.
     totals: Mutex<Option<Totals>>,
+    history: Mutex<History>,
 }
 
 impl Counter {
@@ -43,7 +58,8 @@ impl Counter {
             return existing;
         }
 
-        let counter = Arc::new(Counter { owner: owner.into(), totals: Mutex::default() });
+        let counter =
+            Arc::new(Counter { owner: owner.into(), totals: Mutex::default(), history: Mutex::default() });
         counters.insert(owner.into(), Arc::downgrade(&counter));
         counter
     }
@@ -54,6 +70,11 @@ impl Counter {
 
         totals.by_class[usize::from(status / 100).min(5)] += 1;
         totals.time += time;
+    }
+
+    /// Records how a request ended for which a backend was tried.
+    pub fn record_outcome(&self, status: u16, now: Instant) {
+        self.history.lock().record(status, now);
     }
 }
 

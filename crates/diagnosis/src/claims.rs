@@ -1,9 +1,9 @@
 //! Follows a PersistentVolumeClaim to its class, its volume and the nodes that have the data.
 
 use api::containers::names::display_name;
-use api::replication::{self, NodeState, Record, Status};
+use api::replication::{self, NodeState, Record, Status, VerificationOutcome};
 use api::skein_v1::Health;
-use api::typed::{ClaimPhase, Node, PersistentVolume, PersistentVolumeClaim, StorageClass};
+use api::typed::{ClaimPhase, Node, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass};
 use api::volume_usage::VolumeUsage;
 use api::{Object, keys, tmpfs};
 use control::class::{self, Class};
@@ -11,8 +11,8 @@ use control::directory;
 use control::health::{Health as NodeHealth, node_state};
 
 use crate::finding::{Cause, Finding, link, listed, missing_link};
-use crate::nodes;
 use crate::reader::{Reader, Unreadable};
+use crate::{evidence, nodes};
 
 const WAITS_FOR_POD: &str = "Pending until a pod uses it";
 const RECREATE: &str = "A claim's class cannot be changed: delete the claim and create it again";
@@ -21,6 +21,9 @@ const REPAIRING: &str = "VolumeRepairing";
 const DAMAGED: &str = "VolumeDamaged";
 const STALLED: &str = "VolumeStalled";
 const FULL: &str = "VolumeFull";
+/// How long the pods of a deleted claim may take to be deleted too.
+const DELETION_SECONDS: i64 = 60;
+const MAX_LISTED_USERS: usize = 5;
 
 /// Why pods cannot use a claim's volume, whether or not they are ready. A missing second copy is no such cause.
 pub fn obstacle(reader: &Reader<'_>, namespace: &str, name: &str) -> Option<Cause> {
@@ -43,9 +46,12 @@ pub fn examine(reader: &Reader<'_>, claim: &Object) -> Finding {
     let volume_name = PersistentVolumeClaim::of(claim).spec().volume_name();
 
     match PersistentVolumeClaim::of(claim).status().phase() {
-        _ if claim.is_deleting() => {
-            let message = format!("Claim {} is being deleted, once no pod uses it", claim.name());
-            Finding::new("Terminating", [Cause::progressing("ClaimTerminating", &message)])
+        phase if claim.is_deleting() => {
+            let mut causes = vec![deletion_cause(reader, claim)];
+            if phase == ClaimPhase::Bound {
+                causes.extend(bound_causes(reader, claim, volume_name));
+            }
+            Finding::new("Terminating", causes)
         }
         ClaimPhase::Bound => Finding::new("Bound", bound_causes(reader, claim, volume_name)),
         ClaimPhase::Lost => {
@@ -60,6 +66,81 @@ pub fn examine(reader: &Reader<'_>, claim: &Object) -> Finding {
         }
         _ => unbound(reader, claim),
     }
+}
+
+/// Examines a PersistentVolume apart from its claim.
+pub fn examine_volume(reader: &Reader<'_>, volume: &Object) -> Finding {
+    let claim = PersistentVolume::of(volume).spec().claim_ref();
+    let title = Title { namespace: claim.namespace(), name: claim.name() };
+
+    let mut finding = evidence::examine(reader, PersistentVolume::KIND, volume);
+    // A retained volume is kept on purpose.
+    finding.causes.retain(|cause| cause.health() != Health::Unknown);
+    finding.causes.extend(volume_causes(reader, title, volume));
+
+    Finding::new(finding.summary, finding.causes)
+}
+
+/// Whether a volume has a claim, whose entry in a list covers it.
+pub fn is_claimed(volume: &Object) -> bool {
+    volume.text("/status/phase") == "Bound"
+}
+
+/// The names of some pods that use a claim. Empty if the caller may not list pods.
+pub fn users(reader: &Reader<'_>, namespace: &str, claim: &str) -> Vec<String> {
+    let Some(pods) = reader.index(Pod::KIND, namespace) else { return Vec::new() };
+    let users =
+        pods.all().filter(|pod| !pod.pod.node.is_empty() && pod.pod.claims.iter().any(|name| name == claim));
+
+    users.take(MAX_LISTED_USERS).map(|pod| pod.name.clone()).collect()
+}
+
+fn deletion_cause(reader: &Reader<'_>, claim: &Object) -> Cause {
+    let message = format!("Claim {} is being deleted, once no pod uses it", claim.name());
+    let users = users(reader, claim.namespace(), claim.name());
+    let is_recent = reader.is_within(DELETION_SECONDS, claim.meta().deletion_timestamp().timestamp());
+    let health = if is_recent { Health::Progressing } else { Health::Degraded };
+
+    if users.is_empty() {
+        return Cause::new(health, "ClaimTerminating", &message);
+    }
+
+    Cause::new(health, "ClaimTerminating", &format!("{message}. These still do: {}", listed(users)))
+        .remedy("Delete those pods, or their workload. Copy the data first if you need it")
+}
+
+/// How users name a volume.
+#[derive(Clone, Copy)]
+struct Title<'a> {
+    namespace: &'a str,
+    name: &'a str,
+}
+
+fn volume_causes(reader: &Reader<'_>, title: Title<'_>, volume: &Object) -> Vec<Cause> {
+    let Some(record) = Record::of(volume) else {
+        return Vec::from_iter(data_node_cause(reader, title, volume));
+    };
+
+    let Title { namespace, name } = title;
+    let usage = VolumeUsage::of(volume);
+    let mut causes = Vec::from_iter(replication_cause(reader, title, &record, usage));
+
+    if let Some(VolumeUsage { percent: Some(percent), .. }) = usage.filter(|usage| usage.is_nearly_full())
+        && !causes.iter().any(|cause| cause.reason() == FULL)
+    {
+        let message = format!("Replicated volume {name} is {percent}% full");
+        let remedy = format!("Delete files, or run 'skein volume resize -n {namespace} {name} SIZE'");
+        causes.push(Cause::degraded("VolumeNearlyFull", &message).remedy(&remedy));
+    }
+
+    let outcome = record.verification.as_ref().and_then(|verification| verification.outcome());
+    if let Some(VerificationOutcome::Failed(error)) = outcome {
+        let message = format!("The copies of replicated volume {name} could not be compared: {error}");
+        let remedy = format!("Run 'skein volume verify -n {namespace} {name}'");
+        causes.push(Cause::degraded("VolumeUnverified", &message).remedy(&remedy));
+    }
+
+    causes
 }
 
 fn requested_volume(reader: &Reader<'_>, claim: &Object, name: &str) -> Cause {
@@ -160,11 +241,11 @@ fn bound_causes(reader: &Reader<'_>, claim: &Object, volume_name: &str) -> Vec<C
 
     match reader.get(PersistentVolume::KIND, "", volume_name) {
         Ok(volume) => {
-            let cause = match Record::of(&volume) {
-                Some(record) => replication_cause(reader, claim, &record, VolumeUsage::of(&volume)),
-                None => data_node_cause(reader, claim, &volume),
-            };
-            causes.extend(cause.map(|cause| cause.via(link(PersistentVolume::KIND, &volume, "Bound"))));
+            let title = Title { namespace: claim.namespace(), name: display_name(&claim.0) };
+            let link = link(PersistentVolume::KIND, &volume, "Bound");
+            causes.extend(
+                volume_causes(reader, title, &volume).into_iter().map(|cause| cause.via(link.clone())),
+            );
         }
         Err(Unreadable::Forbidden) => causes.push(Cause::forbidden(PersistentVolume::KIND, "", volume_name)),
         // The claim is about to be marked as lost.
@@ -175,13 +256,13 @@ fn bound_causes(reader: &Reader<'_>, claim: &Object, volume_name: &str) -> Vec<C
 }
 
 /// Why the only node that has a volume's data cannot serve it.
-fn data_node_cause(reader: &Reader<'_>, claim: &Object, volume: &Object) -> Option<Cause> {
+fn data_node_cause(reader: &Reader<'_>, title: Title<'_>, volume: &Object) -> Option<Cause> {
     if tmpfs::is_provisioned(volume) {
         return None;
     }
 
     let name = directory::volume_node(volume)?;
-    let location = format!("The data of volume {} is on node {name}", display_name(&claim.0));
+    let location = format!("The data of volume {} is on node {name}", title.name);
     let unavailable =
         |state: &str| Cause::failing("VolumeOnUnavailableNode", &format!("{location}, which {state}"));
     let remedy = format!(
@@ -206,11 +287,11 @@ fn data_node_cause(reader: &Reader<'_>, claim: &Object, volume: &Object) -> Opti
 
 fn replication_cause(
     reader: &Reader<'_>,
-    claim: &Object,
+    title: Title<'_>,
     record: &Record,
     usage: Option<VolumeUsage>,
 ) -> Option<Cause> {
-    let volume = display_name(&claim.0);
+    let volume = title.name;
     let state_of = |name: &str| match reader.get(Node::KIND, "", name) {
         Ok(node) => node_state(Some(&node)),
         Err(Unreadable::Missing) => node_state(None),
@@ -248,7 +329,7 @@ fn replication_cause(
         return Some(cause);
     }
 
-    let arguments = format!("-n {} {volume}", claim.namespace());
+    let arguments = format!("-n {} {volume}", title.namespace);
     let remedy = match status {
         Status::Damaged => Some(format!("Run 'skein volume repair {arguments}'")),
         Status::Stalled => Some("Repair the disk that hangs, or turn its node off".into()),

@@ -58,8 +58,22 @@ fn causes(reader: &Reader<'_>, pod: &Object, destination: &Destination) -> Vec<C
 }
 
 fn dns_blockage(reader: &Reader<'_>, pod: &Object) -> Option<Cause> {
-    if matches!(Pod::of(pod).spec().dns_policy(), DnsPolicy::Default | DnsPolicy::None) {
-        return None;
+    let spec = Pod::of(pod).spec();
+    let without_cluster_dns = |why: &str, policy: &str| {
+        let message =
+            format!("The pod cannot resolve the names of Services: {why}, it uses its node's DNS servers");
+        Some(Cause::failing("NoClusterDns", &message).remedy(&format!("Set 'dnsPolicy: {policy}'")))
+    };
+
+    match spec.dns_policy() {
+        // Its own servers may include the cluster's.
+        DnsPolicy::None => return None,
+        DnsPolicy::ClusterFirstWithHostNet => {}
+        _ if spec.host_network() => {
+            return without_cluster_dns("with hostNetwork", "ClusterFirstWithHostNet");
+        }
+        DnsPolicy::Default => return without_cluster_dns("with 'dnsPolicy: Default'", "ClusterFirst"),
+        _ => {}
     }
 
     let policies = reader.blocking_policies(pod, Direction::Egress, Peer::Dns, DNS_PORT)?;
@@ -78,6 +92,9 @@ fn dns_blockage(reader: &Reader<'_>, pod: &Object) -> Option<Cause> {
 
 fn service_causes(reader: &Reader<'_>, pod: &Object, service: &Object, wanted_port: &str) -> Vec<Cause> {
     let alias = Service::of(service).spec().external_name();
+    if let Some(cause) = services::alias_cause(reader, alias) {
+        return vec![cause.via(link(Service::KIND, service, "ExternalName"))];
+    }
     if !alias.is_empty() {
         let message = format!("Service {} is an alias of {alias}, which is not followed", service.name());
         return vec![Cause::new(Health::Unknown, "ExternalName", &message).via(link(

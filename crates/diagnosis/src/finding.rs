@@ -2,9 +2,12 @@
 
 use std::cmp::Reverse;
 
-use api::skein_v1::{BackendState, ChainLink, Diagnosis, Health, ObjectRef, RootCause};
+use api::gateway::Resource;
+use api::skein_v1::{BackendState, ChainLink, Diagnosis, Health, LogExcerpt, ObjectRef, RootCause};
 use api::typed::Pod;
 use api::{Kind, Object};
+
+use crate::reader::Reader;
 
 const MAX_CAUSES: usize = 10;
 /// Messages quote statuses and events, whose length users control.
@@ -17,7 +20,7 @@ pub struct Cause(RootCause);
 impl Cause {
     pub fn new(health: Health, reason: &str, message: &str) -> Cause {
         let message = sentence(message);
-        Cause(RootCause { reason: reason.into(), health, message, count: 1, ..RootCause::default() })
+        Cause(RootCause { reason: truncated(reason), health, message, count: 1, ..RootCause::default() })
     }
 
     pub fn failing(reason: &str, message: &str) -> Cause {
@@ -48,6 +51,22 @@ impl Cause {
 
     pub fn remedy(mut self, remedy: &str) -> Cause {
         self.0.remedy = sentence(remedy);
+        self
+    }
+
+    pub fn or_remedy(self, remedy: &str) -> Cause {
+        if self.0.remedy.is_empty() { self.remedy(remedy) } else { self }
+    }
+
+    /// Names the log that probably tells more. The driver adds its lines.
+    pub fn with_log(mut self, pod: &Object, container: &str, previous: bool) -> Cause {
+        self.0.log = Some(LogExcerpt {
+            namespace: pod.namespace().into(),
+            pod: pod.name().into(),
+            container: container.into(),
+            previous,
+            lines: Vec::new(),
+        });
         self
     }
 
@@ -168,25 +187,41 @@ impl Finding {
         self.causes.into_iter().map(|cause| cause.via(link.clone())).collect()
     }
 
-    pub fn into_diagnosis(mut self, kind: &Kind, object: &Object) -> Diagnosis {
+    /// Outdated state is no evidence of health.
+    pub fn doubted_if_stale(mut self, reader: &Reader<'_>) -> Finding {
+        if reader.is_stale() && self.causes.is_empty() {
+            let message = "It had no problem when this node last had a quorum, but that may have changed";
+            let cause = Cause::new(Health::Unknown, "StaleState", message);
+            self.causes.push(cause.remedy("See 'skein why -A', or ask another node"));
+        }
+
+        self
+    }
+
+    pub fn into_diagnosis(self, kind: &Kind, object: &Object) -> Diagnosis {
+        self.into_entry(reference(kind, object.namespace(), object.name()))
+    }
+
+    pub fn into_entry(self, object: ObjectRef) -> Diagnosis {
         let summary = truncated(&self.summary);
-        let backends = std::mem::take(&mut self.backends);
-        let causes = self.traced(kind, object);
+        let link = ChainLink { object: object.clone(), state: summary.clone(), readable: true };
 
         Diagnosis {
-            object: reference(kind, object.namespace(), object.name()),
-            health: worst(&causes).map_or(Health::Healthy, Cause::health),
+            object,
+            health: worst(&self.causes).map_or(Health::Healthy, Cause::health),
             summary,
-            causes: causes.into_iter().map(|cause| cause.0).collect(),
-            backends,
+            causes: self.causes.into_iter().map(|cause| cause.via(link.clone()).0).collect(),
+            backends: self.backends,
             is_stale: false,
         }
     }
 }
 
-fn reference(kind: &Kind, namespace: &str, name: &str) -> ObjectRef {
+pub fn reference(kind: &Kind, namespace: &str, name: &str) -> ObjectRef {
     let namespace = if kind.namespaced { namespace } else { "" };
-    ObjectRef { namespace: namespace.into(), kind: kind.kind.into(), name: name.into() }
+    let group = if kind.is_custom() && Resource::of(kind).is_none() { kind.group } else { "" };
+
+    ObjectRef { namespace: namespace.into(), kind: kind.kind.into(), name: name.into(), group: group.into() }
 }
 
 pub fn link(kind: &Kind, object: &Object, state: &str) -> ChainLink {

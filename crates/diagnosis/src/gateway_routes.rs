@@ -1,15 +1,16 @@
 //! Follows an HTTPRoute or a GRPCRoute to its Gateways and Services. Its controller's verdict is in its status.
 
 use api::Object;
-use api::gateway::{self, Grant, ParentReference, Resource, Route};
+use api::gateway::{self, Gateway, Grant, Listener, ParentReference, Resource, Route};
 use api::typed::{Condition, ConditionStatus, List, Read, Service};
 use serde_json::Value;
 
 use crate::finding::{Cause, Finding, link, missing_link, softened};
 use crate::paths::{self, Action, Backend, Path};
 use crate::reader::{Reader, Unreadable, condition};
-use crate::services;
+use crate::{gateways, services, traffic};
 
+const NOT_PROGRAMMED: &str = "GatewayNotProgrammed";
 const RULE_REMEDY: &str = "Correct the rule, or remove what is not supported";
 
 pub fn examine(reader: &Reader<'_>, resource: Resource, object: &Object) -> Finding {
@@ -20,9 +21,14 @@ pub fn examine(reader: &Reader<'_>, resource: Resource, object: &Object) -> Find
     let mut causes = Vec::new();
     let mut is_attached = false;
     for parent in &route.parents {
-        let parent_cause = parent_cause(reader, object, &route, parent);
-        is_attached |= parent_cause.is_none();
-        causes.extend(parent_cause);
+        let parent_causes = match parent_cause(reader, object, &route, parent) {
+            Some(cause) if cause.reason() != NOT_PROGRAMMED => vec![cause],
+            // The listeners tell why their Gateway does not serve.
+            summary => listener_causes(reader, &route, parent).into_iter().chain(summary).collect(),
+        };
+
+        is_attached |= parent_causes.is_empty();
+        causes.extend(parent_causes);
     }
 
     let mut causes = softened(causes, is_attached);
@@ -30,7 +36,9 @@ pub fn examine(reader: &Reader<'_>, resource: Resource, object: &Object) -> Find
 
     let is_proxied = statuses(object).iter().any(is_from_proxy);
     let rules = Rules { reader, object, route: &route, is_proxied };
-    paths::examine(reader, &rules.paths(), causes, is_proxied)
+    let finding = paths::examine(reader, &rules.paths(), causes, is_proxied);
+
+    if is_proxied { traffic::with_errors(reader, object, finding) } else { finding }
 }
 
 fn is_from_proxy(status: &Value) -> bool {
@@ -102,11 +110,9 @@ fn parent_cause(
     };
 
     if let Some(entry) = condition(&gateway, "Programmed", ConditionStatus::False) {
-        let cause = Cause::failing(
-            "GatewayNotProgrammed",
-            &format!("Gateway {name} does not serve: {}", entry.message()),
-        )
-        .remedy(&format!("See 'skein describe gateway {name} -n {namespace}'"));
+        let cause =
+            Cause::failing(NOT_PROGRAMMED, &format!("Gateway {name} does not serve: {}", entry.message()))
+                .remedy(&format!("See 'skein describe gateway {name} -n {namespace}'"));
         return Some(cause.via(link(kind, &gateway, "not programmed")));
     }
 
@@ -117,22 +123,36 @@ fn parent_cause(
 
 /// The cause if no controller has written the route's status for this Gateway.
 fn unanswered(reader: &Reader<'_>, gateway: &Object) -> Cause {
-    let kind = Resource::Class.kind();
     let class = gateway.text("/spec/gatewayClassName");
+    let message = format!("The controller of GatewayClass {class} has not accepted the route yet");
 
-    if reader.is_missing(kind, "", class) {
-        Cause::failing(
-            "MissingGatewayClass",
-            &format!("GatewayClass {class} of Gateway {} does not exist", gateway.name()),
-        )
-        .remedy(&format!("Set 'gatewayClassName: {}'", gateway::CLASS))
-        .via(missing_link(kind, "", class))
-    } else {
-        Cause::progressing(
-            "RoutePending",
-            &format!("The controller of GatewayClass {class} has not accepted the route yet"),
-        )
+    gateways::missing_class(reader, gateway).unwrap_or_else(|| Cause::progressing("RoutePending", &message))
+}
+
+/// The problems of the listeners through which a route gets its requests.
+fn listener_causes(reader: &Reader<'_>, route: &Route, parent: &ParentReference) -> Vec<Cause> {
+    let kind = Resource::Gateway.kind();
+    let Ok(object) = reader.get(kind, parent.namespace(route), &parent.name) else { return Vec::new() };
+    let Some(gateway) = Gateway::of(&object) else { return Vec::new() };
+
+    let is_used = |listener: &&Listener| {
+        let has_host = |host| listener.hostname.intersection(host).is_some();
+        parent.selects(listener)
+            && listener.route_kinds().contains(&route.resource)
+            && (route.hostnames.is_empty() || route.hostnames.iter().any(has_host))
+    };
+
+    let mut causes = Vec::new();
+    let mut is_any_working = false;
+    for listener in gateway.listeners.iter().filter(is_used) {
+        let own_causes = gateways::listener_causes(reader, &object, listener);
+        is_any_working |= own_causes.is_empty();
+
+        let link = link(kind, &object, &format!("listener {} has a problem", listener.name));
+        causes.extend(own_causes.into_iter().map(|cause| cause.via(link.clone())));
     }
+
+    softened(causes, is_any_working)
 }
 
 /// The problems of the rules that another controller has reported.

@@ -13,10 +13,11 @@ use control::ingresses::SERVED;
 use ingress::Routes;
 use serde_json::{Value, json};
 
+use crate::certificates::Usage;
 use crate::finding::{Cause, Finding, missing_link};
-use crate::nodes;
 use crate::paths::{self, Action, Backend, Path};
 use crate::reader::Reader;
+use crate::{nodes, traffic};
 
 /// How long a controller may take to serve a new Ingress.
 const SERVING_DELAY_SECONDS: i64 = 30;
@@ -29,7 +30,8 @@ pub fn examine(reader: &Reader<'_>, ingress: &Object) -> Finding {
         Vec::from_iter(unserved_cause(reader, ingress))
     };
 
-    paths::examine(reader, &paths_of(reader, ingress), causes, is_proxied)
+    let finding = paths::examine(reader, &paths_of(reader, ingress), causes, is_proxied);
+    if is_proxied { traffic::with_errors(reader, ingress, finding) } else { finding }
 }
 
 /// The controller's mark tells this also to a caller who may not read IngressClasses.
@@ -205,39 +207,17 @@ fn compile(reader: &Reader<'_>, ingresses: &[Object]) -> Compiled {
 }
 
 fn certificate_causes(reader: &Reader<'_>, ingress: &Object) -> Vec<Cause> {
-    let namespace = ingress.namespace();
-    let names = Ingress::of(ingress).spec().tls().map(|entry| entry.secret_name());
-    let missing = names.filter(|name| !name.is_empty() && reader.is_missing(Secret::KIND, namespace, name));
-
-    let causes = missing.map(|name| {
-        let cause = match rules::issuer(ingress) {
-            Some((_, issuer)) => issuance_cause(reader, ingress, issuer),
-            None => Cause::degraded(
-                "MissingCertificate",
-                &format!("The Ingress has no certificate: Secret {name} does not exist"),
-            )
-            .remedy(&format!(
-                "Create it with 'skein create secret tls {name} -n {namespace}', or name an issuer"
-            )),
+    let mut causes = Vec::new();
+    for entry in Ingress::of(ingress).spec().tls().filter(|entry| !entry.secret_name().is_empty()) {
+        let usage = Usage {
+            owner: ingress,
+            title: "Ingress".into(),
+            namespace: ingress.namespace(),
+            secret: entry.secret_name(),
+            hosts: entry.hosts().collect(),
         };
-        cause.via(missing_link(Secret::KIND, namespace, name))
-    });
-    causes.collect()
-}
-
-fn issuance_cause(reader: &Reader<'_>, ingress: &Object, issuer: &str) -> Cause {
-    let mut events = reader.events(ingress).into_iter();
-
-    match events
-        .find(|event| matches!(event.reason.as_str(), "OrderFailed" | "IssueFailed" | "SelfCheckFailed"))
-    {
-        Some(event) => Cause::degraded(
-            "CertificateNotIssued",
-            &format!("The Ingress has no certificate: {}", event.message),
-        ),
-        None => Cause::progressing(
-            "CertificatePending",
-            &format!("The issuer {issuer} has not issued the certificate yet"),
-        ),
+        causes.extend(usage.causes(reader));
     }
+
+    causes
 }

@@ -7,6 +7,10 @@ use control::health::Health;
 
 use crate::finding::{Cause, Finding, link};
 use crate::reader::{Reader, condition};
+use crate::warnings;
+
+/// A node repeats the event `ClientLimitReached` every 30 seconds while that lasts.
+const CLIENT_LIMIT_SECONDS: i64 = 65;
 
 /// The conditions that report a problem when they are true, each with its remedy.
 const PROBLEMS: [(&str, &str); 5] = [
@@ -40,9 +44,43 @@ pub fn examine(reader: &Reader<'_>, node: &Object) -> Finding {
                 Cause::degraded("IngressPortTaken", &message).remedy("Stop the program that has the port"),
             );
         }
+
+        causes.extend(client_limit_cause(reader, node));
     }
 
-    Finding::new(state(node), causes)
+    Finding::new(known_state(reader, node), causes)
+}
+
+fn client_limit_cause(reader: &Reader<'_>, node: &Object) -> Option<Cause> {
+    let recent = warnings::recent(reader, "");
+    let warning = recent.get(node.uid())?.iter().find(|warning| {
+        warning.reason == "ClientLimitReached" && reader.is_within(CLIENT_LIMIT_SECONDS, Some(warning.last))
+    })?;
+
+    let cause = Cause::degraded(&warning.reason, &warning.message);
+    Some(cause.remedy("Correct that client, or raise the limit with the agent's --max-user flags"))
+}
+
+/// Continues the chain of a cause to a node, if that is not ready.
+pub fn blamed_on(reader: &Reader<'_>, name: &str, cause: Cause) -> Cause {
+    let node = reader.get(Node::KIND, "", name).ok();
+
+    match node.and_then(|node| traced_outage(reader, &node)) {
+        Some(outage) => cause.continued_by(&outage),
+        None => cause,
+    }
+}
+
+/// For a shortage that the loss of any node would explain.
+pub fn blamed_on_any(reader: &Reader<'_>, cause: Cause) -> Cause {
+    match reader.unready_nodes().first() {
+        Some(name) => blamed_on(reader, name, cause),
+        None => cause,
+    }
+}
+
+fn known_state(reader: &Reader<'_>, node: &Object) -> String {
+    if reader.is_stale() { format!("last known as {}", state(node)) } else { state(node) }
 }
 
 fn state(node: &Object) -> String {
@@ -78,7 +116,9 @@ fn outage(reader: &Reader<'_>, node: &Object) -> Option<Cause> {
     }
 
     if condition(node, "Ready", True).is_some() {
-        return None;
+        let cause = Cause::failing("NodeUnreachable", &format!("Node {name} does not respond to this node"))
+            .remedy("Start the node and its agent, or repair the network");
+        return reader.is_unreachable(node).then_some(cause);
     }
 
     let Some(ready) = condition(node, "Ready", False).or(condition(node, "Ready", Unknown)) else {
@@ -105,5 +145,5 @@ fn outage(reader: &Reader<'_>, node: &Object) -> Option<Cause> {
 
 /// Why a node is not ready, for the chain of an object that depends on it.
 pub fn traced_outage(reader: &Reader<'_>, node: &Object) -> Option<Cause> {
-    Some(outage(reader, node)?.via(link(Node::KIND, node, &state(node))))
+    Some(outage(reader, node)?.via(link(Node::KIND, node, &known_state(reader, node))))
 }

@@ -105,8 +105,14 @@ fn follow_backend(reader: &Reader<'_>, backend: &Backend<'_>, is_proxied: bool) 
         Ok(service) => service,
         Err(cause) => return outcome(&PortState::default(), vec![*cause], false),
     };
-    if !Service::of(&service).spec().external_name().is_empty() {
-        return outcome(&PortState::default(), Vec::new(), true);
+    let alias = Service::of(&service).spec().external_name();
+    if !alias.is_empty() {
+        let cause = services::alias_cause(reader, alias).filter(|cause| cause.health().is_fault());
+        let causes =
+            Vec::from_iter(cause.map(|cause| cause.via(link(Service::KIND, &service, "ExternalName"))));
+        let works = causes.is_empty();
+
+        return outcome(&PortState::default(), causes, works);
     }
 
     let mut ports = services::ports_named(&service, &backend.port).into_iter();

@@ -9,18 +9,22 @@ use std::collections::BTreeMap;
 use api::Object;
 use api::skein_v1::Health;
 use api::typed::ConditionStatus::{False, True};
-use api::typed::{Node, PersistentVolumeClaim, Pod, PodPhase};
+use api::typed::{ContainerStatus, Node, PersistentVolumeClaim, Pod, PodPhase, RestartPolicy};
 use control::directory::claim_name;
 
 use crate::finding::{Cause, Finding, missing_link, summed};
 use crate::reader::{Reader, Unreadable, condition};
 use crate::summary::Summary;
-use crate::{claims, nodes};
+use crate::{claims, evidence, nodes, warnings};
 
 /// The most pods with different symptoms that are examined for one workload or Service.
 const MAX_SYMPTOMS: usize = 20;
 /// How long a node may take to report a new pod, or to remove one after its grace period.
 const NODE_DELAY_SECONDS: i64 = 30;
+/// How long a pod may take to start, or to end after its grace period, before that is a fault.
+const STUCK_AFTER_SECONDS: i64 = 900;
+/// How long the other containers of a Job's pod may run after the first has ended.
+const LAST_CONTAINER_SECONDS: i64 = 300;
 
 /// Whether a pod may have a problem.
 pub fn is_suspect(reader: &Reader<'_>, namespace: &str, summary: &Summary) -> bool {
@@ -29,7 +33,9 @@ pub fn is_suspect(reader: &Reader<'_>, namespace: &str, summary: &Summary) -> bo
         || reader.is_node_unready(&pod.node)
         || configuration::is_account_missing(reader, namespace, &pod.service_account)
         || pod.claims.iter().any(|claim| claims::obstacle(reader, namespace, claim).is_some())
-        || reader.is_within(containers::STABLE_AFTER_SECONDS, pod.last_exit);
+        || reader.is_within(containers::RESTART_WINDOW_SECONDS, pod.last_exit)
+        || summary.is_suspect
+        || warnings::is_suspect(reader, namespace, &summary.uid);
 
     summary.is_deleting || (has_symptom && !pod.has_succeeded)
 }
@@ -43,7 +49,15 @@ pub fn causes_of_all<'a>(
     let mut groups: BTreeMap<_, Vec<&Summary>> = BTreeMap::new();
     for summary in pods.into_iter().filter(|summary| is_suspect(reader, namespace, summary)) {
         let unready_node = reader.is_node_unready(&summary.pod.node).then_some(&summary.pod.node);
-        let key = (summary.is_deleting, &summary.controller, &summary.pod.symptom, unready_node);
+        // Ready pods have no symptom, so one that has settled must not stand for one that has not.
+        let evidence = (
+            summary.is_suspect,
+            reader.is_within(containers::STABLE_AFTER_SECONDS, summary.pod.last_exit),
+            warnings::is_suspect(reader, namespace, &summary.uid),
+        );
+        let evidence = summary.pod.is_ready.then_some(evidence);
+
+        let key = (summary.is_deleting, &summary.controller, &summary.pod.symptom, unready_node, evidence);
         groups.entry(key).or_default().push(summary);
     }
 
@@ -122,7 +136,60 @@ fn scheduled_pod_causes(reader: &Reader<'_>, pod: &Object) -> Vec<Cause> {
     }
 
     causes.extend(configuration::account_cause(reader, pod));
+    if causes.is_empty() {
+        causes.extend(contradictions(reader, pod));
+    }
+
     causes
+}
+
+/// What speaks against a pod that is ready.
+fn contradictions(reader: &Reader<'_>, pod: &Object) -> Vec<Cause> {
+    // Probes fail while a program starts.
+    let ready_since =
+        condition(pod, "Ready", True).and_then(|ready| ready.last_transition_time().timestamp());
+
+    let mut causes = evidence::foreign_conditions(pod);
+    causes.extend(warnings::cause(reader, pod, ready_since));
+
+    let remedy = evidence::describe_remedy(Pod::KIND, pod);
+    causes.into_iter().map(|cause| cause.or_remedy(&remedy)).collect()
+}
+
+/// The health of a pod that waits for something without an error.
+fn waiting_health(reader: &Reader<'_>, pod: &Object) -> Health {
+    let unready_since =
+        condition(pod, "Ready", False).and_then(|ready| ready.last_transition_time().timestamp());
+    let is_stuck = unready_since.is_some() && !reader.is_within(STUCK_AFTER_SECONDS, unready_since);
+
+    if is_stuck { Health::Failing } else { Health::Progressing }
+}
+
+/// The cause if some containers of a pod have succeeded, and another keeps it from ending.
+fn last_container_cause(reader: &Reader<'_>, pod: &Object) -> Option<Cause> {
+    let fields = Pod::of(pod);
+    if fields.spec().restart_policy() == RestartPolicy::Always {
+        return None;
+    }
+
+    let statuses = || fields.status().container_statuses();
+    let running = statuses().find(|status| status.state().running().exists())?;
+    let finish_time = |status: &ContainerStatus<'_>| status.state().terminated().finished_at().timestamp();
+    let ended = statuses().filter(|status| status.state().terminated().exists()).max_by_key(finish_time)?;
+
+    let is_recent = reader.is_within(LAST_CONTAINER_SECONDS, finish_time(&ended));
+    let message = format!(
+        "Container {} has finished, but container {} still runs, so the pod does not end",
+        ended.name(),
+        running.name()
+    );
+    let remedy = format!(
+        "If {} never ends, make it a sidecar: move it to initContainers, with 'restartPolicy: Always'",
+        running.name()
+    );
+
+    let health = if is_recent { Health::Progressing } else { Health::Degraded };
+    Some(Cause::new(health, "ContainerStillRuns", &message).remedy(&remedy))
 }
 
 /// The problem of the node to which a pod is assigned.
@@ -200,7 +267,8 @@ fn claim_causes(reader: &Reader<'_>, pod: &Object) -> Vec<(String, Cause)> {
 fn termination_cause(reader: &Reader<'_>, pod: &Object) -> Cause {
     let finalizers = pod.finalizers().join(", ");
     // The deletion timestamp is the end of the grace period.
-    let is_overdue = !reader.is_within(NODE_DELAY_SECONDS, pod.meta().deletion_timestamp().timestamp());
+    let deadline = pod.meta().deletion_timestamp().timestamp();
+    let is_overdue = !reader.is_within(NODE_DELAY_SECONDS, deadline);
 
     if is_overdue && !finalizers.is_empty() {
         Cause::degraded(
@@ -208,6 +276,9 @@ fn termination_cause(reader: &Reader<'_>, pod: &Object) -> Cause {
             &format!("The pod's deletion waits for the finalizers {finalizers}"),
         )
         .remedy("Start the controller that owns them, or remove them from metadata.finalizers")
+    } else if !reader.is_within(STUCK_AFTER_SECONDS, deadline) {
+        Cause::degraded("Terminating", "The pod has not ended, long after its grace period")
+            .remedy(&evidence::describe_remedy(Pod::KIND, pod))
     } else {
         Cause::progressing("Terminating", "The pod is shutting down")
     }
@@ -233,6 +304,10 @@ fn failure_causes(reader: &Reader<'_>, pod: &Object) -> Vec<Cause> {
 
 /// For a pod that is not ready, although none of its containers reports a problem.
 fn unreadiness_cause(reader: &Reader<'_>, pod: &Object) -> Cause {
+    if let Some(cause) = last_container_cause(reader, pod) {
+        return cause;
+    }
+
     let fields = Pod::of(pod);
     let mut gates = fields.spec().readiness_gates().map(|gate| gate.condition_type());
     if condition(pod, "ContainersReady", True).is_some()
@@ -262,5 +337,7 @@ fn unreadiness_cause(reader: &Reader<'_>, pod: &Object) -> Cause {
 
     let has_claim = fields.spec().volumes().any(|volume| claim_name(pod, volume.json()).is_some());
     let awaited = if has_claim { "its volumes or its image" } else { "its image" };
-    Cause::progressing("Starting", &format!("The pod is starting, and may be waiting for {awaited}"))
+    let message = format!("The pod is starting, and may be waiting for {awaited}");
+
+    Cause::new(waiting_health(reader, pod), "Starting", &message)
 }

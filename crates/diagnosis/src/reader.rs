@@ -5,12 +5,16 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
+use std::sync::Arc;
 
+use api::balancer::Range;
+use api::skein_v1::DeliveryFailure;
 use api::typed::{AnyObject, Condition, ConditionStatus, Event, NetworkPolicy, Node, Pod, Secret};
 use api::{Kind, Object, keys};
+use ingress::Outcomes;
 use jiff::Timestamp;
 
-use crate::source::{Direction, Peer, Port, Separation, Source};
+use crate::source::{Certificate, ClusterFacts, Direction, Peer, Port, Separation, Source};
 use crate::summary::Index;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,11 +39,71 @@ pub struct Reader<'a> {
     now: Timestamp,
     memos: RefCell<Memos>,
     unready_nodes: OnceCell<BTreeSet<String>>,
+    cluster: OnceCell<Option<ClusterFacts>>,
 }
 
 impl<'a> Reader<'a> {
     pub fn new(source: &'a dyn Source, now: Timestamp) -> Reader<'a> {
-        Reader { source, now, memos: RefCell::default(), unready_nodes: OnceCell::new() }
+        Reader {
+            source,
+            now,
+            memos: RefCell::default(),
+            unready_nodes: OnceCell::new(),
+            cluster: OnceCell::new(),
+        }
+    }
+
+    pub fn now(&self) -> Timestamp {
+        self.now
+    }
+
+    /// Whether no quorum has confirmed the state.
+    pub fn is_stale(&self) -> bool {
+        self.source.unreachable_nodes().is_some()
+    }
+
+    /// For a Node that the caller has read. Always false with a quorum, where the leader decides that.
+    pub fn is_unreachable(&self, node: &Object) -> bool {
+        self.source.unreachable_nodes().is_some_and(|names| names.iter().any(|name| name == node.name()))
+    }
+
+    pub fn may_quote_output(&self) -> bool {
+        self.source.may_quote_output()
+    }
+
+    /// `None` if the caller may not read the cluster's status.
+    pub fn cluster(&self) -> Option<&ClusterFacts> {
+        let read = || self.source.allows_cluster("status").then(|| self.source.cluster());
+        self.cluster.get_or_init(read).as_ref()
+    }
+
+    /// `None` if the caller may not list the receivers.
+    pub fn failing_receivers(&self) -> Option<Vec<(String, DeliveryFailure)>> {
+        self.source.allows_cluster("notifications").then(|| self.source.failing_receivers())
+    }
+
+    /// `None` also if the caller may not read the Secret.
+    pub fn certificate(&self, namespace: &str, secret: &str) -> Option<Arc<Certificate>> {
+        if !self.may_get(Secret::KIND, namespace, secret) {
+            return None;
+        }
+
+        self.source.certificate(namespace, secret)
+    }
+
+    /// For an Ingress or a route that the caller has read.
+    pub fn proxy_outcomes(&self, route: &Object) -> Vec<Outcomes> {
+        self.source.proxy_outcomes(route)
+    }
+
+    /// For a pool that the caller has read.
+    pub fn is_outside_node_networks(&self, range: &Range) -> bool {
+        self.source.is_outside_node_networks(range)
+    }
+
+    /// Empty if the caller may not list events.
+    pub fn warning_events(&self, namespace: &str) -> Vec<Object> {
+        if self.may_list(Event::KIND, namespace) { self.source.warning_events(namespace) } else { Vec::new() }
     }
 
     /// Whether a time is known, and less than this many seconds ago.
@@ -131,14 +195,19 @@ impl<'a> Reader<'a> {
 
     /// Whether the caller can know that a node is not ready.
     pub fn is_node_unready(&self, name: &str) -> bool {
-        let unready_nodes = self.unready_nodes.get_or_init(|| {
-            let nodes = self.list(Node::KIND, "").unwrap_or_default();
-            let unready =
-                nodes.iter().filter(|node| condition(node, "Ready", ConditionStatus::True).is_none());
-            unready.map(|node| node.name().to_string()).collect()
-        });
+        self.unready_nodes().contains(name)
+    }
 
-        unready_nodes.contains(name)
+    /// Empty if the caller may not list Nodes.
+    pub fn unready_nodes(&self) -> &BTreeSet<String> {
+        let is_unready = |node: &&Object| {
+            condition(node, "Ready", ConditionStatus::True).is_none() || self.is_unreachable(node)
+        };
+
+        self.unready_nodes.get_or_init(|| {
+            let nodes = self.list(Node::KIND, "").unwrap_or_default();
+            nodes.iter().filter(is_unready).map(|node| node.name().to_string()).collect()
+        })
     }
 
     /// The locations of two machines that have run as a node. Whoever may read the Node may know them.

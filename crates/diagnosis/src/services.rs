@@ -13,9 +13,10 @@ use serde_json::Value;
 use crate::finding::{Cause, Finding, link, listed, missing_link, softened, suggestion, worst};
 use crate::reader::{Reader, Unreadable, condition};
 use crate::summary::{Index, Summary};
-use crate::{pods, workloads};
+use crate::{address_pools, pods, workloads};
 
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
+const SERVICE_DOMAIN: &str = ".svc.cluster.local";
 const MAX_SHOWN_ENDPOINTS: usize = 10;
 /// The most pods, each of another controller, whose ports are checked for one port of a Service.
 const MAX_SAMPLES: usize = 3;
@@ -81,7 +82,8 @@ impl PortState {
 pub fn examine(reader: &Reader<'_>, service: &Object) -> Finding {
     let spec = Service::of(service).spec();
     if spec.type_() == ServiceType::ExternalName {
-        return Finding::healthy(format!("an alias of {}", spec.external_name()));
+        let alias = spec.external_name();
+        return Finding::new(format!("an alias of {alias}"), alias_cause(reader, alias));
     }
 
     // A headless Service needs no port.
@@ -92,6 +94,7 @@ pub fn examine(reader: &Reader<'_>, service: &Object) -> Finding {
     let causes = ports.iter().flat_map(|(_, state)| state.causes.clone()).collect();
     let mut causes = softened(causes, ports.iter().any(|(_, state)| state.works()));
     causes.extend(own_causes(service));
+    causes.extend(address_pools::service_cause(reader, service));
 
     let best_port = ports.iter().map(|(_, state)| state).max_by_key(|state| state.ready.len());
     let mut finding = Finding::new(best_port.map(|state| state.summary()).unwrap_or_default(), causes);
@@ -101,6 +104,14 @@ pub fn examine(reader: &Reader<'_>, service: &Object) -> Finding {
     }
 
     finding
+}
+
+/// The cause if an external name is that of a Service of this cluster which does not exist.
+pub fn alias_cause(reader: &Reader<'_>, alias: &str) -> Option<Cause> {
+    let labels: Vec<&str> = alias.trim_end_matches('.').strip_suffix(SERVICE_DOMAIN)?.split('.').collect();
+    let [.., name, namespace] = labels[..] else { return None };
+
+    find(reader, namespace, name).err().map(|cause| *cause)
 }
 
 /// The problems that controllers have recorded. They do not affect a route to the Service.
@@ -357,8 +368,19 @@ impl Backing<'_> {
             self.samples(selected.iter().copied().filter(|pod| ready_names.contains(pod.name.as_str())));
         let causes: Vec<Cause> = samples.iter().filter_map(|pod| self.closed_port(pod)).collect();
 
-        let is_any_open = causes.len() < samples.len();
-        softened(causes, is_any_open)
+        if causes.len() == samples.len() {
+            return causes;
+        }
+
+        let blame_selector = |cause: Cause| {
+            let ("PortNotListening", Some(pod)) = (cause.reason(), cause.pod()) else { return cause };
+            let message = format!(
+                "Service {} also selects pods that do not listen on its target port, such as {pod}",
+                self.service.name()
+            );
+            cause.reworded(&message).remedy("Add a label to its selector that only the right pods have")
+        };
+        softened(causes.into_iter().map(blame_selector).collect(), true)
     }
 
     fn closed_port(&self, pod: &Object) -> Option<Cause> {

@@ -3,8 +3,13 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use api::balancer::Range;
+use api::skein_v1::copies::ImageHealth;
+use api::skein_v1::{BackupHealth, DeliveryFailure, ExpiringCredential, StoreSize};
 use api::typed::Protocol;
 use api::{Kind, Object};
+use ingress::Outcomes;
+use jiff::Timestamp;
 
 use crate::summary::Summary;
 
@@ -12,6 +17,23 @@ use crate::summary::Summary;
 pub trait Source {
     /// Whether the caller has a verb on an object, or on all objects if the name is empty.
     fn allows(&self, verb: &str, kind: &Kind, namespace: &str, name: &str) -> bool;
+
+    /// Whether the caller may get a subresource of `cluster`, such as `status`.
+    fn allows_cluster(&self, subresource: &str) -> bool;
+
+    /// False if the result leaves the cluster, so that it must not repeat what a probe or a hook has printed.
+    fn may_quote_output(&self) -> bool;
+
+    /// `None` if a quorum has confirmed the state. Otherwise the nodes that this node cannot reach.
+    fn unreachable_nodes(&self) -> Option<&[String]>;
+
+    fn cluster(&self) -> ClusterFacts;
+
+    /// The receivers of notifications that accept no message, by name.
+    fn failing_receivers(&self) -> Vec<(String, DeliveryFailure)>;
+
+    /// The kinds, including custom ones, that have an object in a namespace.
+    fn kinds(&self, namespace: &str) -> Vec<&'static Kind>;
 
     fn exists(&self, kind: &Kind, namespace: &str, name: &str) -> bool;
 
@@ -22,6 +44,18 @@ pub trait Source {
 
     /// [`Summary::of`] each object. A driver keeps these between requests, so that few objects are decoded.
     fn summaries(&self, kind: &Kind, namespace: &str) -> Vec<Arc<Summary>>;
+
+    /// The Events of the type `Warning`.
+    fn warning_events(&self, namespace: &str) -> Vec<Object>;
+
+    /// `None` unless the Secret exists and could be decrypted.
+    fn certificate(&self, namespace: &str, secret: &str) -> Option<Arc<Certificate>>;
+
+    /// What the proxy of each node has lately seen of an Ingress or a route.
+    fn proxy_outcomes(&self, route: &Object) -> Vec<Outcomes>;
+
+    /// Whether it is known that no node's subnet contains any of these addresses.
+    fn is_outside_node_networks(&self, range: &Range) -> bool;
 
     /// The TCP addresses on which a pod listens, if they are known.
     fn listeners(&self, pod: &Object) -> Option<Vec<SocketAddr>>;
@@ -40,6 +74,34 @@ pub trait Source {
         peer: Peer<'_>,
         port: Port<'_>,
     ) -> Vec<String>;
+}
+
+/// What is known of the cluster apart from its objects.
+#[derive(Default)]
+pub struct ClusterFacts {
+    /// Why this node has no quorum, with the remedy.
+    pub quorum_advice: Option<String>,
+    pub voter_count: usize,
+    /// The names of those that are down or have been removed.
+    pub missing_voters: Vec<String>,
+    pub store: StoreSize,
+    /// Why the leader cannot open the keyring, with the remedy.
+    pub keyring_failure: Option<String>,
+    pub is_eviction_paused: bool,
+    /// `None` without a repository.
+    pub backups: Option<BackupHealth>,
+    pub images: ImageHealth,
+    pub credentials: Vec<ExpiringCredential>,
+}
+
+/// The public part of a TLS Secret.
+#[derive(Debug, Default)]
+pub struct Certificate {
+    /// Its start and end. `None` if the Secret has no certificate.
+    pub validity: Option<(Timestamp, Timestamp)>,
+    pub names: Vec<String>,
+    /// Why the proxy cannot serve it.
+    pub error: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

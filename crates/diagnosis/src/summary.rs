@@ -5,10 +5,14 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use api::skein_v1::diagnosed_kinds;
-use api::typed::{ConditionStatus, Pod, PodPhase};
+use api::typed::{ConditionStatus, Pod, PodPhase, Secret};
 use api::{Kind, Object};
 use control::directory::claim_name;
 use jiff::Timestamp;
+
+use crate::evidence;
+
+const TLS_SECRET_TYPE: &str = "kubernetes.io/tls";
 
 #[derive(Debug, Default)]
 pub struct Summary {
@@ -20,6 +24,8 @@ pub struct Summary {
     pub(crate) controller: String,
     pub(crate) has_diagnosed_controller: bool,
     pub(crate) is_deleting: bool,
+    /// Whether its status has a sign of a fault, or it is a Secret with a certificate.
+    pub(crate) is_suspect: bool,
     /// The default for other kinds.
     pub(crate) pod: PodSummary,
 }
@@ -52,6 +58,11 @@ impl Summary {
             controller: object.controller_uid().unwrap_or("").into(),
             has_diagnosed_controller: is_diagnosed,
             is_deleting: object.is_deleting(),
+            is_suspect: match kind.id() {
+                Secret::ID => Secret::of(object).type_() == TLS_SECRET_TYPE,
+                Pod::ID => !evidence::foreign_conditions(object).is_empty(),
+                _ => evidence::is_suspect(object),
+            },
             pod: if kind == Pod::KIND { PodSummary::of(object) } else { PodSummary::default() },
         }
     }
@@ -94,9 +105,10 @@ fn symptom(pod: Pod<'_>) -> String {
     }
     for container in status.init_container_statuses().chain(status.container_statuses()) {
         let waiting = container.state().waiting();
-        let exit_code = container.state().terminated().exit_code();
+        let exit = container.state().terminated();
+        let exit_code = exit.exists().then(|| exit.exit_code());
         let last_exit_code = container.last_state().terminated().exit_code();
-        let _ = write!(text, " {} {} {exit_code} {last_exit_code}", waiting.reason(), waiting.message());
+        let _ = write!(text, " {} {} {exit_code:?} {last_exit_code}", waiting.reason(), waiting.message());
     }
     for volume in pod.spec().volumes() {
         text.push_str(volume.persistent_volume_claim().claim_name());

@@ -1,6 +1,8 @@
 //! Common mistakes, with the statuses that nodes and controllers write for them. The cluster test `cli::why` makes
 //! most of them on a real cluster.
 
+mod cluster;
+mod evidence;
 mod fixture;
 mod pods;
 mod rights;
@@ -8,7 +10,11 @@ mod routes;
 
 use serde_json::json;
 
+use api::gateway::Resource;
+use api::skein_v1::{Health, diagnosed_kinds};
+
 use super::*;
+use crate::list::MAX_PROBLEMS;
 use fixture::{Cluster, NOW, waiting};
 
 #[test]
@@ -70,7 +76,7 @@ fn list_is_limited() {
 #[test]
 fn objects_without_fields_cause_no_panic() {
     let mut cluster = Cluster::site();
-    for kind in diagnosed_kinds().into_iter().chain([Node::KIND]) {
+    for kind in diagnosed_kinds().into_iter().chain(&api::KINDS).chain([Resource::Gateway.kind()]) {
         let title = format!("{}/empty", kind.kind);
         cluster.add(&title, json!({}));
 

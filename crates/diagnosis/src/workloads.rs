@@ -4,14 +4,16 @@ use api::annotations::ROLLED_BACK;
 use api::skein_v1::Health;
 use api::typed::ConditionStatus::{False, True, Unknown};
 use api::typed::{
-    CronJob, DaemonSet, Deployment, Job, Pod, ReplicaSet, ReplicationController, StatefulSet, Workload,
+    DaemonSet, Deployment, Job, Node, Pod, ReplicaSet, ReplicationController, Service, StatefulSet, Workload,
 };
 use api::{Kind, Object};
 
-use crate::finding::{Cause, Finding, softened, worst};
-use crate::pods;
+use crate::finding::{Cause, Finding, listed, missing_link, named_link, softened};
 use crate::reader::{Reader, condition};
 use crate::summary::Summary;
+use crate::{pods, warnings};
+
+const DEADLINE_EXCEEDED: &str = "ProgressDeadlineExceeded";
 
 /// The kinds whose pods keep running.
 pub const SERVING_KINDS: [&Kind; 5] =
@@ -74,19 +76,57 @@ pub fn examine(reader: &Reader<'_>, kind: &Kind, workload: &Object) -> Finding {
         causes.retain(|cause| cause.health() != Health::Unknown);
     }
 
-    if kind == Deployment::KIND {
-        let has_fault = causes.iter().any(|cause| cause.health().is_fault());
-        causes.extend(rollout_cause(workload, &counts, has_fault));
+    match kind.id() {
+        Deployment::ID => add_rollout_cause(workload, &counts, &mut causes),
+        DaemonSet::ID if counts.desired == 0 && counts.is_updated => {
+            causes.push(unmatched_daemon_cause(reader, workload));
+        }
+        _ => {}
     }
     if causes.is_empty() && !counts.is_complete() {
         causes.push(Cause::progressing("RollingOut", "Its controller is creating or replacing pods"));
     }
 
+    if kind == StatefulSet::KIND && counts.desired > 0 {
+        causes.extend(missing_service_cause(reader, workload));
+    }
+
     Finding::new(summary, softened(causes, counts.ready > 0))
 }
 
+fn unmatched_daemon_cause(reader: &Reader<'_>, daemon_set: &Object) -> Cause {
+    let selector = Workload::of(daemon_set).spec().template().spec().node_selector();
+    let nodes = reader.index(Node::KIND, "");
+    let is_unknown =
+        |label: &(&str, &str)| nodes.as_ref().is_none_or(|nodes| nodes.with_labels(&[*label]).is_empty());
+
+    let labels: Vec<String> =
+        selector.iter().filter(is_unknown).map(|(key, value)| format!("{key}={value}")).collect();
+    let message = if labels.is_empty() {
+        "It runs nowhere: no node matches its selector, affinity and tolerations".into()
+    } else {
+        format!("It runs nowhere: no node that it may use has the labels {}", listed(labels))
+    };
+
+    Cause::degraded("NoMatchingNode", &message)
+        .remedy("Correct its pod template, or label a node: see 'skein get nodes --show-labels'")
+}
+
+fn missing_service_cause(reader: &Reader<'_>, stateful_set: &Object) -> Option<Cause> {
+    let namespace = stateful_set.namespace();
+    let name = StatefulSet::of(stateful_set).spec().service_name();
+    if name.is_empty() || !reader.is_missing(Service::KIND, namespace, name) {
+        return None;
+    }
+
+    let message = format!("Its Service {name} does not exist, so its pods have no DNS names");
+    let cause = Cause::degraded("MissingService", &message)
+        .remedy("Create it with 'clusterIP: None' and the pods' labels as its selector");
+    Some(cause.via(missing_link(Service::KIND, namespace, name)))
+}
+
 /// Why its controller cannot create pods.
-fn refusal(workload: &Object) -> Option<Cause> {
+pub fn refusal(workload: &Object) -> Option<Cause> {
     let detail = condition(workload, "ReplicaFailure", True)?.message();
     let (reason, remedy) = if detail.contains("quota") {
         (
@@ -108,7 +148,7 @@ fn refusal(workload: &Object) -> Option<Cause> {
     Some(Cause::failing(reason, &format!("Its pods cannot be created: {detail}")).remedy(&remedy))
 }
 
-fn pod_causes(
+pub fn pod_causes(
     reader: &Reader<'_>,
     kind: &Kind,
     workload: &Object,
@@ -119,17 +159,49 @@ fn pod_causes(
         return vec![Cause::forbidden(Pod::KIND, namespace, "")];
     };
 
-    let owners: Vec<String> = if kind == Deployment::KIND {
+    // Their UIDs and names.
+    let owners: Vec<(String, String)> = if kind == Deployment::KIND {
         let Some(sets) = reader.index(ReplicaSet::KIND, namespace) else {
             return vec![Cause::forbidden(ReplicaSet::KIND, namespace, "")];
         };
-        sets.controlled_by(workload.uid()).into_iter().map(|set| set.uid.clone()).collect()
+        let own_sets = sets.controlled_by(workload.uid());
+        own_sets.into_iter().map(|set| (set.uid.clone(), set.name.clone())).collect()
     } else {
-        vec![workload.uid().into()]
+        vec![(workload.uid().into(), workload.name().into())]
     };
 
-    let own_pods = owners.iter().flat_map(|owner| index.controlled_by(owner));
-    pods::causes_of_all(reader, namespace, own_pods.filter(|pod| is_relevant(pod)))
+    let own_pods = owners.iter().flat_map(|(uid, _)| index.controlled_by(uid));
+    let mut causes = pods::causes_of_all(reader, namespace, own_pods.filter(|pod| is_relevant(pod)));
+
+    // The ReplicaSet of an earlier version has only pods that have ended, and a Job's evicted pods stay relevant.
+    for (uid, name) in &owners {
+        if kind != Job::KIND && index.controlled_by(uid).iter().any(|pod| !pod.pod.has_ended) {
+            causes.extend(eviction_cause(reader, namespace, name));
+        }
+    }
+
+    causes
+}
+
+fn eviction_cause(reader: &Reader<'_>, namespace: &str, controller_name: &str) -> Option<Cause> {
+    let (pod, detail) = warnings::eviction(reader, namespace, controller_name)?;
+    let cause = Cause::failing("Evicted", &format!("Its pods keep being evicted: {detail}"))
+        .remedy("Raise the limit that they exceed, or make them write less");
+
+    Some(cause.via(named_link(Pod::KIND, namespace, &pod, "Evicted")))
+}
+
+fn add_rollout_cause(deployment: &Object, counts: &Counts, causes: &mut Vec<Cause>) {
+    let has_fault = causes.iter().any(|cause| cause.health().is_fault());
+    let Some(own_cause) = rollout_cause(deployment, counts, has_fault) else { return };
+
+    // What the pods still wait for is then the better explanation.
+    if own_cause.reason() == DEADLINE_EXCEEDED {
+        for cause in causes.iter_mut().filter(|cause| cause.health() == Health::Progressing) {
+            *cause = cause.clone().with_health(Health::Failing);
+        }
+    }
+    causes.push(own_cause);
 }
 
 /// `has_fault` tells whether the cause of a stalled rollout is known already.
@@ -151,69 +223,9 @@ fn rollout_cause(deployment: &Object, counts: &Counts, has_fault: bool) -> Optio
         let cause = Cause::failing("RolloutPaused", "Its rollout is paused");
         Some(cause.remedy(&format!("Run 'skein rollout resume {target}'")))
     } else if !has_fault && condition(deployment, "Progressing", False).is_some() {
-        let cause =
-            Cause::failing("ProgressDeadlineExceeded", "Its rollout has exceeded its progress deadline");
+        let cause = Cause::failing(DEADLINE_EXCEEDED, "Its rollout has exceeded its progress deadline");
         Some(cause.remedy(&format!("Raise progressDeadlineSeconds, or run 'skein rollout undo {target}'")))
     } else {
         None
     }
-}
-
-pub fn examine_job(reader: &Reader<'_>, job: &Object) -> Finding {
-    let status = Job::of(job).status();
-
-    if condition(job, "Complete", True).is_some() {
-        return Finding::healthy("Complete");
-    }
-    if let Some(failure) = condition(job, "Failed", True) {
-        let message = format!("The Job has failed: {}", failure.message());
-        let own_cause =
-            Cause::failing(failure.reason(), &message).remedy("Remove the cause, and create the Job again");
-
-        // At its deadline a Job kills its pods, so their exits explain nothing.
-        let has_timed_out = failure.reason() == "DeadlineExceeded";
-        let mut causes = pod_causes(reader, Job::KIND, job, |pod| pod.pod.has_ended && !has_timed_out);
-        causes.push(own_cause);
-        return Finding::new("Failed", causes);
-    }
-    if Job::of(job).spec().suspend() == Some(true) {
-        return Finding::healthy("Suspended");
-    }
-
-    let mut causes = Vec::from_iter(refusal(job));
-    causes.extend(pod_causes(reader, Job::KIND, job, |pod| !pod.is_deleting));
-
-    let summary = format!(
-        "{} pods are active, {} have succeeded and {} have failed",
-        status.active(),
-        status.succeeded(),
-        status.failed()
-    );
-    Finding::new(summary, softened(causes, status.ready().unwrap_or(0) > 0))
-}
-
-pub fn examine_cron_job(reader: &Reader<'_>, cron_job: &Object) -> Finding {
-    let namespace = cron_job.namespace();
-    if CronJob::of(cron_job).spec().suspend() == Some(true) {
-        return Finding::healthy("Suspended");
-    }
-
-    let Some(jobs) = reader.index(Job::KIND, namespace) else {
-        return Finding::new("Scheduled", [Cause::forbidden(Job::KIND, namespace, "")]);
-    };
-    let newest = jobs.controlled_by(cron_job.uid()).into_iter().max_by_key(|job| job.created);
-
-    let mut refusals = reader.events(cron_job).into_iter().filter(|event| event.reason == "FailedCreate");
-    if let Some(event) = refusals.find(|event| event.time > newest.and_then(|job| job.created)) {
-        let cause = Cause::failing("JobsRefused", &format!("Its Jobs cannot be created: {}", event.message));
-        return Finding::new("its last run did not start", [cause]);
-    }
-
-    let Some(job) = newest.and_then(|job| reader.get(Job::KIND, namespace, &job.name).ok()) else {
-        return Finding::healthy("it has no Job at the moment");
-    };
-
-    let causes = examine_job(reader, &job).traced(Job::KIND, &job);
-    let has_fault = worst(&causes).is_some_and(|cause| cause.health().is_fault());
-    Finding::new(if has_fault { "its last Job has a problem" } else { "its last Job has no problem" }, causes)
 }

@@ -287,6 +287,19 @@ pub fn covers_name(certificate: &CertificateDer<'_>, wanted: &str) -> bool {
     }
 }
 
+/// The DNS names that a certificate lists. They may be wildcards.
+pub fn dns_names(certificate: &CertificateDer<'_>) -> Vec<String> {
+    let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return Vec::new() };
+    let extension = parsed.subject_alternative_name().ok().flatten();
+    let names = extension.into_iter().flat_map(|extension| &extension.value.general_names);
+
+    let dns_name = |name: &GeneralName<'_>| match name {
+        GeneralName::DNSName(name) => Some(name.to_lowercase()),
+        _ => None,
+    };
+    names.filter_map(dns_name).collect()
+}
+
 fn has_alt_name(certificate: &CertificateDer<'_>, is_wanted: impl Fn(&GeneralName<'_>) -> bool) -> bool {
     let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return false };
     let names = parsed.subject_alternative_name().ok().flatten();

@@ -9,7 +9,58 @@ use crate::typed::{
     ReplicationController, Service, StatefulSet,
 };
 
-/// The namespaced kinds that can be diagnosed. Nodes can be, too.
+/// The `kind` of the entries about the cluster as a whole. Their names are those of [`ClusterPart`].
+pub const CLUSTER_KIND: &str = "Cluster";
+/// The `kind` of the entries about credentials.
+pub const CREDENTIAL_KIND: &str = "Credential";
+/// Stands for [`CLUSTER_KIND`] in a path.
+pub const CLUSTER_RESOURCE: &str = "cluster";
+
+/// What can have a problem, but is no object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClusterPart {
+    Quorum,
+    Store,
+    Keyring,
+    Failover,
+    Backups,
+    Images,
+    Notifications,
+}
+
+impl ClusterPart {
+    pub const ALL: [ClusterPart; 7] = [
+        ClusterPart::Quorum,
+        ClusterPart::Store,
+        ClusterPart::Keyring,
+        ClusterPart::Failover,
+        ClusterPart::Backups,
+        ClusterPart::Images,
+        ClusterPart::Notifications,
+    ];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            ClusterPart::Quorum => "quorum",
+            ClusterPart::Store => "store",
+            ClusterPart::Keyring => "keyring",
+            ClusterPart::Failover => "failover",
+            ClusterPart::Backups => "backups",
+            ClusterPart::Images => "images",
+            ClusterPart::Notifications => "notifications",
+        }
+    }
+
+    pub fn from_name(name: &str) -> Option<ClusterPart> {
+        ClusterPart::ALL.into_iter().find(|part| part.name() == name)
+    }
+
+    pub fn reference(self) -> ObjectRef {
+        ObjectRef { kind: CLUSTER_KIND.into(), name: self.name().into(), ..ObjectRef::default() }
+    }
+}
+
+/// The namespaced kinds that every release with `why` can diagnose. A path names them without their group.
 pub fn diagnosed_kinds() -> [&'static Kind; 13] {
     [
         Deployment::KIND,
@@ -31,6 +82,15 @@ pub fn diagnosed_kinds() -> [&'static Kind; 13] {
 /// The one of [`diagnosed_kinds`] that has this plural name.
 pub fn diagnosed_kind(resource: &str) -> Option<&'static Kind> {
     diagnosed_kinds().into_iter().find(|kind| kind.plural == resource)
+}
+
+/// The group and the plural name of the resource in a diagnosis's path: `PLURAL`, or `PLURAL.GROUP`.
+pub fn split_diagnosed_resource(resource: &str) -> (&str, &str) {
+    match (resource.split_once('.'), diagnosed_kind(resource)) {
+        (Some((plural, group)), _) => (group, plural),
+        (None, Some(kind)) => (kind.group, resource),
+        (None, None) => ("", resource),
+    }
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,7 +140,7 @@ impl Health {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Problems {
-    /// The objects that are failing, degraded or progressing, in that order. They have no `backends`.
+    /// What is failing, degraded or progressing, in that order. A lost quorum is first. No entry has `backends`.
     pub problems: Vec<Diagnosis>,
     /// The number of further entries.
     pub omitted: usize,
@@ -118,6 +178,21 @@ pub struct RootCause {
     pub chain: Vec<ChainLink>,
     /// The number of pods that share this cause, or 1. The chain shows one of them.
     pub count: usize,
+    /// Only in the diagnosis of one object with `logs=true`, and for a caller who may read the log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log: Option<LogExcerpt>,
+}
+
+/// The last lines that a container has written.
+#[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct LogExcerpt {
+    pub namespace: String,
+    pub pod: String,
+    pub container: String,
+    /// They are from the run before the current one.
+    pub previous: bool,
+    pub lines: Vec<String>,
 }
 
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
@@ -138,6 +213,30 @@ pub struct ObjectRef {
     pub kind: String,
     /// Empty if it stands for all objects of the kind.
     pub name: String,
+    /// Only for a custom kind, which may have the name of another. The Gateway API's kinds have none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub group: String,
+}
+
+impl ObjectRef {
+    pub fn is_builtin(&self, kind: &str) -> bool {
+        self.kind == kind && self.group.is_empty()
+    }
+
+    /// The kind in lower case, followed by its group if it has one.
+    pub fn resource(&self) -> String {
+        let kind = self.kind.to_lowercase();
+        if self.group.is_empty() { kind } else { format!("{kind}.{}", self.group) }
+    }
+
+    /// `KIND/NAME` or `KIND/NAMESPACE/NAME`, where the kind is [`ObjectRef::resource`].
+    pub fn path(&self) -> String {
+        let kind = self.resource();
+        match self.namespace.as_str() {
+            "" => format!("{kind}/{}", self.name),
+            namespace => format!("{kind}/{namespace}/{}", self.name),
+        }
+    }
 }
 
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]

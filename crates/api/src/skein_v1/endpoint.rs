@@ -111,8 +111,9 @@ endpoints! {
     // Diagnosis.
     AllProblems = GET ["problems"];
     Problems(namespace) = GET ["problems", namespace];
-    DiagnoseNode(name) = GET ["diagnosis", "nodes", name];
-    /// `resource` is the plural name of a kind, without its group.
+    /// `resource` is as in [`super::split_diagnosed_resource`], or [`super::CLUSTER_RESOURCE`].
+    DiagnoseClusterWide(resource, name) = GET ["diagnosis", resource, name];
+    /// `resource` is as in [`super::split_diagnosed_resource`].
     Diagnose(namespace, resource, name) = GET ["diagnosis", namespace, resource, name];
     DiagnoseConnection(namespace, pod) = GET ["connection", namespace, pod];
 
@@ -121,6 +122,8 @@ endpoints! {
     SetReceiver(name) = PUT ["notifications", "receivers", name];
     RemoveReceiver(name) = DELETE ["notifications", "receivers", name];
     TestReceiver(name) = POST ["notifications", "receivers", name, "test"];
+    FilterReceiver(name) = PUT ["notifications", "receivers", name, "filter"];
+    SilenceReceiver(name) = PUT ["notifications", "receivers", name, "silence"];
     SetHeartbeat = PUT ["notifications", "heartbeat"];
     DisableHeartbeat = DELETE ["notifications", "heartbeat"];
     TestHeartbeat = POST ["notifications", "heartbeat", "test"];

@@ -33,6 +33,43 @@ impl NotificationFormat {
     }
 }
 
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Severity {
+    /// Something works only in part, or will stop working.
+    #[default]
+    Warning,
+    /// Something does not work.
+    Critical,
+}
+
+impl Severity {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Severity::Warning => "warning",
+            Severity::Critical => "critical",
+        }
+    }
+}
+
+/// Which problems a receiver gets. The default is all of them. `PUT notifications/receivers/NAME/filter`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct AlertFilter {
+    /// Unless it is empty, only the problems in these namespaces, and none of the nodes or the cluster.
+    pub namespaces: Vec<String>,
+    /// The lowest one.
+    pub severity: Severity,
+}
+
+/// `PUT notifications/receivers/NAME/silence`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct SilenceRequest {
+    /// Zero ends a silence.
+    pub seconds: u64,
+}
+
 /// `PUT notifications/receivers/NAME`.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -41,6 +78,9 @@ pub struct ReceiverRequest {
     pub format: NotificationFormat,
     /// Allows changing an existing receiver, which keeps its pending messages.
     pub replace: bool,
+    /// If it is absent, an existing receiver keeps its filter.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub filter: Option<AlertFilter>,
 }
 
 /// `PUT notifications/heartbeat`.
@@ -59,6 +99,8 @@ pub struct NotificationStatus {
     pub heartbeat: Option<HeartbeatStatus>,
     /// The problems that have been announced and are not resolved, one sentence each.
     pub problems: Vec<String>,
+    /// False from an agent that would ignore a filter.
+    pub supports_filters: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -72,6 +114,11 @@ pub struct ReceiverStatus {
     pub pending: usize,
     /// Absent if the last delivery succeeded.
     pub failure: Option<DeliveryFailure>,
+    /// Absent if it was added before 0.4.0, and so gets only the basic alerts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub filter: Option<AlertFilter>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub silenced_until: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 //! What is said about a Secret comes only from the pod's status, where the node names the first missing input.
 
 use api::skein_v1::ChainLink;
-use api::typed::{ConfigMap, Pod, Secret, ServiceAccount};
+use api::typed::{ConfigMap, Container, Pod, Secret, ServiceAccount};
 use api::{Kind, Object, keys};
 
 use crate::finding::{Cause, listed, missing_link, named_link, suggestion};
@@ -69,6 +69,36 @@ pub fn account_cause(reader: &Reader<'_>, pod: &Object) -> Option<Cause> {
     let cause = Cause::degraded("MissingServiceAccount", &message)
         .remedy(&format!("Create it with 'skein create serviceaccount {account} -n {namespace}'"));
     Some(cause.via(missing_link(ServiceAccount::KIND, namespace, account)))
+}
+
+/// The cause if a container mounts a key that its ConfigMap lacks. It gets an empty directory instead of an error.
+pub fn sub_path_cause(reader: &Reader<'_>, pod: &Object, container: Container<'_>) -> Option<Cause> {
+    let namespace = pod.namespace();
+
+    container.volume_mounts().find_map(|mount| {
+        let volume = Pod::of(pod).spec().volumes().find(|volume| volume.name() == mount.name())?;
+        let source = volume.config_map();
+        let key = mount.sub_path();
+        if key.is_empty() || !source.exists() || !source.items().is_empty() {
+            return None;
+        }
+
+        let name = source.name();
+        let config_map = reader.get(ConfigMap::KIND, namespace, name).ok()?;
+        if ["data", "binaryData"].iter().any(|field| !config_map.0[field][key].is_null()) {
+            return None;
+        }
+
+        let message = format!(
+            "ConfigMap {name} has no key \"{key}\", which container {} mounts at {}",
+            container.name(),
+            mount.mount_path()
+        );
+        let remedy = format!("Correct the subPath. {}", key_hint(reader, namespace, name, key)?);
+        let link = named_link(ConfigMap::KIND, namespace, name, &format!("has no key {key}"));
+
+        Some(Cause::failing("MissingConfigMapKey", &message).remedy(&remedy).via(link))
+    })
 }
 
 fn missing_input(reader: &Reader<'_>, namespace: &str, container: &str, input: &MissingInput<'_>) -> Cause {

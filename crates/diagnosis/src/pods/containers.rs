@@ -14,6 +14,8 @@ use crate::reader::Reader;
 
 /// A container that keeps crashing counts as recovered once it has run for this long.
 pub const STABLE_AFTER_SECONDS: i64 = 60;
+/// How long a crash counts if the container has had several, each after a longer run.
+pub const RESTART_WINDOW_SECONDS: i64 = 300;
 /// No program starts with less.
 const MIN_MEMORY_BYTES: i64 = 64 << 10;
 /// The exit codes of a process that has received SIGKILL or SIGTERM.
@@ -30,7 +32,12 @@ pub fn causes(reader: &Reader<'_>, pod: &Object) -> Vec<Cause> {
     for (specs, statuses, is_init) in lists {
         for spec in specs {
             let Some(status) = statuses.clone().find(|status| status.name() == spec.name()) else { continue };
-            causes.extend(Subject { reader, pod, spec, status, is_init }.cause());
+            let Some(cause) = Subject { reader, pod, spec, status, is_init }.cause() else { continue };
+
+            if cause.health().is_fault() {
+                causes.extend(configuration::sub_path_cause(reader, pod, spec));
+            }
+            causes.push(cause);
         }
     }
 
@@ -119,6 +126,11 @@ impl Subject<'_> {
 
     /// `verb` tells whether the container is restarted.
     fn exit_cause(&self, exit: ContainerStateTerminated<'_>, verb: &str) -> Cause {
+        let has_restarted = self.status.state().running().exists();
+        self.explain_exit(exit, verb).with_log(self.pod, self.spec.name(), has_restarted)
+    }
+
+    fn explain_exit(&self, exit: ContainerStateTerminated<'_>, verb: &str) -> Cause {
         let title = self.title();
         let code = exit.exit_code();
 
@@ -175,6 +187,10 @@ impl Subject<'_> {
         let mut failures = events.iter().filter(|event| event.reason == "Unhealthy" && event.time >= since);
         let detail = failures.find_map(|event| event.message.strip_prefix(&prefix))?;
 
+        if !self.reader.may_quote_output() {
+            return Some(String::new());
+        }
+
         // A command that printed nothing leaves a colon at the end.
         let detail = detail.trim().trim_end_matches(':');
 
@@ -199,16 +215,43 @@ impl Subject<'_> {
         }
 
         if self.is_init && !self.is_sidecar() {
-            let cause = Cause::progressing("Initializing", &format!("{} has not finished yet", self.title()));
-            return Some(
-                cause.remedy(&format!("If that lasts, read its output with {}", self.logs_command())),
-            );
+            return Some(self.initializing_cause());
         }
 
-        if self.status.ready() || lifecycle::is_paused(self.pod) {
+        if lifecycle::is_paused(self.pod) {
             return None;
         }
-        self.unready_cause(started)
+        if self.status.ready() {
+            return self.restart_cause();
+        }
+
+        Some(self.unready_cause(started)?.with_log(self.pod, self.spec.name(), false))
+    }
+
+    fn initializing_cause(&self) -> Cause {
+        // The steps of a Job may take any time.
+        let is_job = Pod::of(self.pod).spec().restart_policy() != RestartPolicy::Always;
+        let health = if is_job { Health::Progressing } else { super::waiting_health(self.reader, self.pod) };
+
+        Cause::new(health, "Initializing", &format!("{} has not finished yet", self.title()))
+            .remedy(&format!("If that lasts, read its output with {}", self.logs_command()))
+            .with_log(self.pod, self.spec.name(), false)
+    }
+
+    /// The cause if the container runs for a few minutes each time, and then crashes.
+    fn restart_cause(&self) -> Option<Cause> {
+        let exit = self.status.last_state().terminated();
+        let finished = exit.finished_at().timestamp()?;
+        let run_seconds = finished.duration_since(exit.started_at().timestamp()?).as_secs();
+
+        // A signal may have come from a user or from the node.
+        let has_crashed =
+            exit.reason() == "OOMKilled" || (exit.reason() == "Error" && !KILLED.contains(&exit.exit_code()));
+        let is_repeating = self.restarts() >= 3
+            && (STABLE_AFTER_SECONDS..RESTART_WINDOW_SECONDS).contains(&run_seconds)
+            && self.reader.is_within(RESTART_WINDOW_SECONDS, Some(finished));
+
+        (has_crashed && is_repeating).then(|| self.exit_cause(exit, "keeps exiting").at_most_degraded())
     }
 
     /// Without those that a user asked for.

@@ -9,8 +9,8 @@ use api::typed::ConditionStatus::False;
 use api::typed::{Node, NodeSelectorRequirement, Operator, Pod};
 
 use crate::finding::{Cause, listed};
-use crate::nodes;
 use crate::reader::{Reader, condition};
+use crate::{claims, nodes};
 
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 const NO_MATCHING_NODE: &str = "NoMatchingNode";
@@ -19,6 +19,9 @@ const LABEL_REMEDY: &str =
 const CAPACITY_REMEDY: &str = "Lower the pod's requests, remove other pods, or add a node";
 const AFFINITY_REMEDY: &str =
     "Make the rule preferred instead of required, run fewer replicas, or add a node";
+
+/// The obstacles that the loss of a node can cause.
+const SHORTAGES: [&str; 4] = ["InsufficientResources", "HostPortTaken", "PodAffinityNotMet", "NodeNotReady"];
 
 /// A phrase of the scheduler, the code and the remedy. If nodes are rejected for several reasons, the first row
 /// that matches applies: those nodes came closest to running the pod.
@@ -86,10 +89,44 @@ pub fn causes(reader: &Reader<'_>, pod: &Object, claim_causes: Vec<(String, Caus
 
     let cause = from_verdict(pod, verdict);
     let mut named_claims = claim_causes.iter().filter(|(claim, _)| verdict.contains(&format!("\"{claim}\"")));
-    vec![match named_claims.next() {
+    let cause = match named_claims.next() {
         Some((_, claim_cause)) => cause.continued_by(claim_cause),
+        None if SHORTAGES.contains(&cause.reason()) => nodes::blamed_on_any(reader, cause),
+        None => cause,
+    };
+
+    vec![match specific_remedy(reader, pod, verdict) {
+        Some(remedy) => cause.remedy(&remedy),
         None => cause,
     }]
+}
+
+/// The remedy where that of [`OBSTACLES`] would mislead.
+fn specific_remedy(reader: &Reader<'_>, pod: &Object, verdict: &str) -> Option<String> {
+    let spec = Pod::of(pod).spec();
+
+    if verdict.contains("is ReadWriteOncePod and is in use") {
+        let mut names = spec.volumes().map(|volume| volume.persistent_volume_claim().claim_name());
+        let claim = names.find(|name| verdict.contains(&format!("\"{name}\"")))?;
+        let mut users = claims::users(reader, pod.namespace(), claim);
+        users.retain(|user| user != pod.name());
+
+        return Some(format!(
+            "Only one pod can use the claim at a time, and these have it: {}. Give a Deployment one replica \
+             and 'strategy: {{type: Recreate}}'",
+            listed(users)
+        ));
+    }
+
+    if verdict.contains("(missing required label)") {
+        let keys = spec.topology_spread_constraints().map(|constraint| constraint.topology_key());
+        return Some(format!(
+            "Give the nodes the label {} with 'skein label node', or change the topologyKey",
+            listed(keys.filter(|key| *key != HOSTNAME_LABEL))
+        ));
+    }
+
+    None
 }
 
 fn from_verdict(pod: &Object, verdict: &str) -> Cause {

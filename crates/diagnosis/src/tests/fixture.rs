@@ -5,14 +5,17 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use api::skein_v1::{Diagnosis, Health, RootCause, diagnosed_kinds};
-use api::typed::{Namespace, Secret};
+use api::balancer::Range;
+use api::kinds::custom::Names;
+use api::skein_v1::{DeliveryFailure, Diagnosis, Health, RootCause, diagnosed_kinds};
+use api::typed::{Event, Namespace, Secret};
 use api::{Kind, Object, keys};
 use control::health;
+use ingress::Outcomes;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::{Direction, Peer, Port, Separation, Source, Summary};
+use crate::{Certificate, ClusterFacts, Direction, Peer, Port, Separation, Source, Summary};
 
 /// 2027-01-15T08:00:00Z.
 pub const NOW: Timestamp = Timestamp::constant(1_800_000_000, 0);
@@ -31,17 +34,43 @@ pub struct Cluster {
     pub is_blocked: fn(Direction, Peer<'_>) -> bool,
     /// The number of objects that were decoded.
     pub reads: Cell<usize>,
+    kinds: Vec<&'static Kind>,
+    /// `Some` without a quorum.
+    pub unreachable_nodes: Option<Vec<String>>,
+    pub facts: fn() -> ClusterFacts,
+    pub may_read_cluster: bool,
+    pub may_quote_output: bool,
+    /// That of every Secret.
+    pub certificate: Option<Arc<Certificate>>,
+    pub outcomes: Vec<Outcomes>,
+    pub has_moved_to_another_subnet: bool,
 }
 
 /// Parses `KIND/NAME`, which is in namespace `shop`, or `KIND/NAMESPACE/NAME`.
 fn parse(title: &str) -> (&'static Kind, &str, &str) {
     let (kind, name) = title.split_once('/').unwrap();
     let gateway_kinds = api::gateway::Resource::ALL.map(api::gateway::Resource::kind);
-    let mut known = diagnosed_kinds().into_iter().chain(gateway_kinds);
+    let mut known = diagnosed_kinds().into_iter().chain(gateway_kinds).chain([database_kind()]);
     let kind = known.find(|known| known.kind == kind).or_else(|| Kind::by_name(kind)).unwrap();
 
     let (namespace, name) = name.split_once('/').unwrap_or(("shop", name));
     (kind, if kind.namespaced { namespace } else { "" }, name)
+}
+
+fn database_kind() -> &'static Kind {
+    let names = Names {
+        group: "example.org".into(),
+        version: "v1".into(),
+        kind: "Database".into(),
+        plural: "databases".into(),
+        namespaced: true,
+        ..Names::default()
+    };
+    names.intern()
+}
+
+pub fn seconds_ago(seconds: i64) -> String {
+    Timestamp::from_second(NOW.as_second() - seconds).unwrap().to_string()
 }
 
 pub fn condition(name: &str, status: &str, reason: &str, message: &str) -> Value {
@@ -78,6 +107,14 @@ impl Cluster {
             separation: None,
             is_blocked: |_, _| false,
             reads: Cell::new(0),
+            kinds: Vec::new(),
+            unreachable_nodes: None,
+            facts: ClusterFacts::default,
+            may_read_cluster: true,
+            may_quote_output: true,
+            certificate: None,
+            outcomes: Vec::new(),
+            has_moved_to_another_subnet: false,
         };
 
         let ready = json!([condition("Ready", "True", "", "")]);
@@ -147,6 +184,9 @@ impl Cluster {
             object.set(&["metadata", field], json!(value));
         }
 
+        if !self.kinds.contains(&kind) {
+            self.kinds.push(kind);
+        }
         self.objects.insert(keys::object(kind, namespace, name), object);
     }
 
@@ -177,6 +217,16 @@ impl Cluster {
         let (_, _, name) = parse(title);
         let event = json!({
             "involvedObject": {"uid": title}, "type": "Warning", "reason": reason, "message": message, "lastTimestamp": JUST_NOW,
+        });
+        self.add(&format!("Event/{name}.{}", self.objects.len()), event);
+    }
+
+    /// Adds a warning that was recorded `count` times, between these numbers of seconds ago.
+    pub fn repeat_warning(&mut self, title: &str, reason: &str, count: u32, (first, last): (i64, i64)) {
+        let (kind, _, name) = parse(title);
+        let event = json!({
+            "involvedObject": {"uid": title, "kind": kind.kind, "name": name}, "type": "Warning", "reason": reason,
+            "message": "the details", "count": count, "firstTimestamp": seconds_ago(first), "lastTimestamp": seconds_ago(last),
         });
         self.add(&format!("Event/{name}.{}", self.objects.len()), event);
     }
@@ -297,6 +347,48 @@ pub fn chain(cause: &RootCause) -> String {
 impl Source for Cluster {
     fn allows(&self, _: &str, kind: &Kind, namespace: &str, _: &str) -> bool {
         (self.may_read)(kind, namespace)
+    }
+
+    fn allows_cluster(&self, _: &str) -> bool {
+        self.may_read_cluster
+    }
+
+    fn may_quote_output(&self) -> bool {
+        self.may_quote_output
+    }
+
+    fn unreachable_nodes(&self) -> Option<&[String]> {
+        self.unreachable_nodes.as_deref()
+    }
+
+    fn cluster(&self) -> ClusterFacts {
+        assert!(self.may_read_cluster, "the cluster's status was read");
+        (self.facts)()
+    }
+
+    fn failing_receivers(&self) -> Vec<(String, DeliveryFailure)> {
+        assert!(self.may_read_cluster, "the receivers were read");
+        Vec::new()
+    }
+
+    fn kinds(&self, namespace: &str) -> Vec<&'static Kind> {
+        self.kinds.iter().copied().filter(|kind| kind.namespaced != namespace.is_empty()).collect()
+    }
+
+    fn warning_events(&self, namespace: &str) -> Vec<Object> {
+        self.list(Event::KIND, namespace, "")
+    }
+
+    fn certificate(&self, namespace: &str, secret: &str) -> Option<Arc<Certificate>> {
+        self.exists(Secret::KIND, namespace, secret).then(|| self.certificate.clone())?
+    }
+
+    fn proxy_outcomes(&self, _: &Object) -> Vec<Outcomes> {
+        self.outcomes.clone()
+    }
+
+    fn is_outside_node_networks(&self, _: &Range) -> bool {
+        self.has_moved_to_another_subnet
     }
 
     fn exists(&self, kind: &Kind, namespace: &str, name: &str) -> bool {

@@ -146,6 +146,9 @@ fn missing_certificate_degrades_an_ingress() {
     cluster.expect("Ingress/web", Degraded, "MissingCertificate", "Secret web-tls");
 
     cluster.object("Ingress/web").set_annotation("cert-manager.io/cluster-issuer", "acme");
+    cluster.expect("Ingress/web", Degraded, "MissingIssuer", "ClusterIssuer acme does not exist");
+
+    cluster.add("ClusterIssuer/acme", json!({}));
     cluster.expect("Ingress/web", Progressing, "CertificatePending", "acme");
 
     cluster.warn("Ingress/web", "SelfCheckFailed", "web.test does not resolve");

@@ -1,0 +1,145 @@
+//! Checks the certificate in a TLS Secret: its expiry, and whether it serves the hosts of a route.
+
+use api::skein_v1::Health;
+use api::typed::Secret;
+use api::{Object, certificates, duration};
+use jiff::Timestamp;
+
+use crate::finding::{Cause, Finding, listed, missing_link, named_link};
+use crate::reader::Reader;
+use crate::source::Certificate;
+
+/// A certificate is reported in the last fifth of its lifetime, and at most this long before its end. Issuers
+/// renew earlier.
+const EXPIRY_NOTICE_SECONDS: i64 = 14 * 86_400;
+const MAX_LISTED_NAMES: usize = 5;
+
+pub fn examine_secret(reader: &Reader<'_>, namespace: &str, name: &str) -> Finding {
+    let certificate = reader.certificate(namespace, name);
+    let Some(validity) = certificate.and_then(|certificate| certificate.validity) else {
+        let cause = Cause::new(Health::Unknown, "NoEvidence", "It has no certificate that could be read");
+        return Finding::new("not checked", [cause]);
+    };
+
+    let summary = format!("its certificate ends at {}", duration::rfc3339(validity.1));
+    Finding::new(summary, expiry_cause(reader, namespace, name, validity))
+}
+
+fn expiry_cause(
+    reader: &Reader<'_>,
+    namespace: &str,
+    name: &str,
+    (start, end): (Timestamp, Timestamp),
+) -> Option<Cause> {
+    let remaining_seconds = end.duration_since(reader.now()).as_secs();
+    if remaining_seconds > (end.duration_since(start).as_secs() / 5).clamp(0, EXPIRY_NOTICE_SECONDS) {
+        return None;
+    }
+
+    let title = format!("The certificate in Secret {namespace}/{name}");
+    let time = duration::rfc3339(end);
+    let cause = if remaining_seconds > 0 {
+        Cause::degraded("CertificateExpiring", &format!("{title} expires at {time}"))
+    } else {
+        Cause::failing("CertificateExpired", &format!("{title} expired at {time}"))
+    };
+
+    Some(cause.remedy("Renew it, or delete the Secret"))
+}
+
+/// A Secret that an Ingress or a Gateway serves for some hosts.
+pub struct Usage<'a> {
+    /// The Ingress or the Gateway.
+    pub owner: &'a Object,
+    /// `Ingress`, or `listener NAME`.
+    pub title: String,
+    pub namespace: &'a str,
+    pub secret: &'a str,
+    pub hosts: Vec<&'a str>,
+}
+
+impl Usage<'_> {
+    /// Plain HTTP may still work, so no cause is worse than degraded.
+    pub fn causes(&self, reader: &Reader<'_>) -> Vec<Cause> {
+        let Usage { namespace, secret, .. } = *self;
+        if reader.is_missing(Secret::KIND, namespace, secret) {
+            return vec![self.absence_cause(reader)];
+        }
+
+        let Some(certificate) = reader.certificate(namespace, secret) else { return Vec::new() };
+        let mut causes = Vec::from_iter(self.content_cause(&certificate));
+        causes.extend(
+            certificate.validity.and_then(|validity| expiry_cause(reader, namespace, secret, validity)),
+        );
+
+        let link = named_link(Secret::KIND, namespace, secret, "has the certificate");
+        causes.into_iter().map(|cause| cause.at_most_degraded().via(link.clone())).collect()
+    }
+
+    fn content_cause(&self, certificate: &Certificate) -> Option<Cause> {
+        let secret = self.secret;
+        if let Some(error) = &certificate.error {
+            let message = format!("The certificate in Secret {secret} cannot be served: {error}");
+            return Some(Cause::degraded("UnusableCertificate", &message).remedy("Replace the Secret"));
+        }
+
+        let host = self.hosts.iter().find(|host| !covers(&certificate.names, host))?;
+        let names = listed(certificate.names.iter().take(MAX_LISTED_NAMES));
+        let message = format!("The certificate in Secret {secret} is not for {host}. Its names are: {names}");
+
+        Some(
+            Cause::degraded("CertificateForOtherHost", &message)
+                .remedy("Use a certificate that names the host"),
+        )
+    }
+
+    fn absence_cause(&self, reader: &Reader<'_>) -> Cause {
+        let Usage { namespace, secret, .. } = *self;
+        let secret_link = missing_link(Secret::KIND, namespace, secret);
+        let absence = format!("The {} has no certificate", self.title);
+
+        let Some((kind, issuer)) = api::ingress::issuer(self.owner) else {
+            return Cause::degraded(
+                "MissingCertificate",
+                &format!("{absence}: Secret {secret} does not exist"),
+            )
+            .remedy(&format!(
+                "Create it with 'skein create secret tls {secret} -n {namespace}', or name an issuer"
+            ))
+            .via(secret_link);
+        };
+
+        let issuer_kind = certificates::issuer_kind(kind);
+        if reader.is_missing(issuer_kind, namespace, issuer) {
+            let issuer_link = missing_link(issuer_kind, namespace, issuer);
+            return Cause::degraded("MissingIssuer", &format!("{absence}: {kind} {issuer} does not exist"))
+                .remedy("Create it, or correct the annotation that names it")
+                .via(issuer_link)
+                .via(secret_link);
+        }
+
+        let mut events = reader.events(self.owner).into_iter();
+        let failure = events
+            .find(|event| matches!(event.reason.as_str(), "OrderFailed" | "IssueFailed" | "SelfCheckFailed"));
+        let cause = match failure {
+            Some(event) => Cause::degraded("CertificateNotIssued", &format!("{absence}: {}", event.message)),
+            None => Cause::progressing(
+                "CertificatePending",
+                &format!("The issuer {issuer} has not issued the certificate yet"),
+            ),
+        };
+
+        cause.via(secret_link)
+    }
+}
+
+/// A wildcard in a certificate stands for one label. A wildcard host needs any name below it.
+fn covers(names: &[String], host: &str) -> bool {
+    let parent = host.split_once('.').map(|(_, parent)| parent);
+
+    names.iter().any(|name| match (name.strip_prefix("*."), host.strip_prefix('*')) {
+        (_, Some(suffix)) => name.ends_with(suffix),
+        (Some(suffix), None) => parent == Some(suffix),
+        (None, None) => name == host,
+    })
+}

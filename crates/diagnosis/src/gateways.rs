@@ -1,0 +1,94 @@
+//! Explains a Gateway by the conditions and the certificates of its listeners.
+
+use api::Object;
+use api::gateway::{Gateway, Listener, ListenerProtocol, Resource};
+use api::typed::{Condition, List, Read, Secret};
+
+use crate::certificates::Usage;
+use crate::evidence;
+use crate::finding::{Cause, Finding, missing_link, softened};
+use crate::reader::Reader;
+
+pub fn examine(reader: &Reader<'_>, object: &Object) -> Finding {
+    let kind = Resource::Gateway.kind();
+    let Some(gateway) = Gateway::of(object) else { return evidence::examine(reader, kind, object) };
+
+    if let Some(cause) = missing_class(reader, object) {
+        return Finding::new("not served", [cause]);
+    }
+
+    let mut causes = Vec::new();
+    let mut working_count = 0;
+    for listener in &gateway.listeners {
+        let own_causes = listener_causes(reader, object, listener);
+        working_count += usize::from(own_causes.is_empty());
+        causes.extend(own_causes);
+    }
+
+    let overall = evidence::examine(reader, kind, object);
+    if causes.is_empty() {
+        return overall;
+    }
+
+    let mut causes = softened(causes, working_count > 0);
+    // Its own warnings only repeat what its listeners have said.
+    causes.extend(overall.causes.into_iter().filter(|cause| cause.reason() != "RepeatingWarning"));
+    Finding::new(format!("{working_count} of {} listeners have no problem", gateway.listeners.len()), causes)
+}
+
+pub fn missing_class(reader: &Reader<'_>, gateway: &Object) -> Option<Cause> {
+    let kind = Resource::Class.kind();
+    let class = gateway.text("/spec/gatewayClassName");
+    if !reader.is_missing(kind, "", class) {
+        return None;
+    }
+
+    let message = format!("GatewayClass {class} of Gateway {} does not exist", gateway.name());
+    let cause = Cause::failing("MissingGatewayClass", &message)
+        .remedy(&format!("Set 'gatewayClassName: {}'", api::gateway::CLASS));
+    Some(cause.via(missing_link(kind, "", class)))
+}
+
+/// The problems of a listener's certificates, or else its failing condition.
+pub fn listener_causes(reader: &Reader<'_>, gateway: &Object, listener: &Listener) -> Vec<Cause> {
+    let causes = certificate_causes(reader, gateway, listener);
+    if !causes.is_empty() {
+        return causes;
+    }
+
+    let mut statuses = gateway.list("/status/listeners").iter();
+    let Some(status) = statuses.find(|status| status["name"] == listener.name.as_str()) else {
+        return Vec::new();
+    };
+    let mut conditions: List<'_, Condition<'_>> = List::read(&status["conditions"]);
+
+    let explain = |cause: Cause| {
+        let message = format!("Listener {} has a problem. {}", listener.name, cause.message());
+        cause.reworded(&message).remedy(&evidence::describe_remedy(Resource::Gateway.kind(), gateway))
+    };
+    Vec::from_iter(conditions.find_map(evidence::condition_cause).map(explain))
+}
+
+fn certificate_causes(reader: &Reader<'_>, gateway: &Object, listener: &Listener) -> Vec<Cause> {
+    if listener.protocol() != Some(ListenerProtocol::Https) {
+        return Vec::new();
+    }
+
+    // With several certificates, each may be for only some of the hosts.
+    let references = &listener.tls.certificate_refs;
+    let host = Some(listener.hostname.as_str()).filter(|host| !host.is_empty() && references.len() == 1);
+
+    let mut causes = Vec::new();
+    for reference in references.iter().filter(|reference| reference.is_of_kind(Secret::KIND)) {
+        let usage = Usage {
+            owner: gateway,
+            title: format!("listener {}", listener.name),
+            namespace: reference.namespace.as_deref().unwrap_or(gateway.namespace()),
+            secret: &reference.name,
+            hosts: Vec::from_iter(host),
+        };
+        causes.extend(usage.causes(reader));
+    }
+
+    causes
+}

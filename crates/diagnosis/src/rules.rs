@@ -1,0 +1,60 @@
+//! Chooses the module that examines a kind.
+
+use api::gateway::Resource;
+use api::typed::{
+    AddressPool, CronJob, HorizontalPodAutoscaler, Ingress, Job, Node, PersistentVolume,
+    PersistentVolumeClaim, Pod, Service,
+};
+use api::{Kind, Object};
+
+use crate::finding::Finding;
+use crate::reader::Reader;
+use crate::{
+    address_pools, autoscalers, claims, evidence, gateway_routes, gateways, ingresses, jobs, nodes, pods,
+    services, workloads,
+};
+
+type Rules = fn(&Reader<'_>, &Kind, &Object) -> Finding;
+
+/// Whether a kind has rules of its own, which may look beyond its objects' status.
+pub fn exist_for(kind: &Kind) -> bool {
+    rules(kind).is_some()
+}
+
+pub fn examine(reader: &Reader<'_>, kind: &Kind, object: &Object) -> Finding {
+    let Some(rules) = rules(kind) else { return evidence::examine(reader, kind, object) };
+    let mut finding = rules(reader, kind, object);
+
+    // The evidence against a pod is also needed for its workload, so its rules include that.
+    if finding.causes.is_empty() && kind != Pod::KIND {
+        finding.causes = evidence::contradictions(reader, kind, object);
+    }
+
+    finding
+}
+
+fn rules(kind: &Kind) -> Option<Rules> {
+    Some(match kind.id() {
+        AddressPool::ID => |reader, _, pool| address_pools::examine(reader, pool),
+        CronJob::ID => |reader, _, cron_job| jobs::examine_cron_job(reader, cron_job),
+        HorizontalPodAutoscaler::ID => |reader, _, autoscaler| autoscalers::examine(reader, autoscaler),
+        Ingress::ID => |reader, _, ingress| ingresses::examine(reader, ingress),
+        Job::ID => |reader, _, job| jobs::examine(reader, job),
+        Node::ID => |reader, _, node| nodes::examine(reader, node),
+        PersistentVolume::ID => |reader, _, volume| claims::examine_volume(reader, volume),
+        PersistentVolumeClaim::ID => |reader, _, claim| claims::examine(reader, claim),
+        Pod::ID => |reader, _, pod| pods::examine(reader, pod),
+        Service::ID => |reader, _, service| services::examine(reader, service),
+        _ if workloads::SERVING_KINDS.contains(&kind) => workloads::examine,
+        _ => match Resource::of(kind)? {
+            Resource::Gateway => |reader, _, gateway| gateways::examine(reader, gateway),
+            Resource::HttpRoute => {
+                |reader, _, route| gateway_routes::examine(reader, Resource::HttpRoute, route)
+            }
+            Resource::GrpcRoute => {
+                |reader, _, route| gateway_routes::examine(reader, Resource::GrpcRoute, route)
+            }
+            Resource::Class | Resource::Grant => return None,
+        },
+    })
+}

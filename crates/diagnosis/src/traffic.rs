@@ -1,0 +1,67 @@
+//! Finds the errors that the proxies have lately returned for an Ingress or a route.
+
+use api::Object;
+use api::skein_v1::Health;
+use ingress::Outcomes;
+
+use crate::finding::{Cause, Finding};
+use crate::reader::Reader;
+
+/// This many failures in a row count until a request succeeds.
+const MIN_FAILURES: u32 = 3;
+/// How long fewer failures are a fault. That is enough to try a request and ask why, and too short for a notification.
+const SINGLE_FAILURE_MS: u64 = 30_000;
+/// How long failures count although other requests succeed.
+const MIXED_RESULTS_MS: u64 = 60_000;
+
+/// Adds the proxies' errors to a finding that has no fault. Otherwise that fault explains them.
+pub fn with_errors(reader: &Reader<'_>, route: &Object, finding: Finding) -> Finding {
+    if finding.causes.iter().any(|cause| cause.health().is_fault()) {
+        return finding;
+    }
+
+    let all_outcomes = reader.proxy_outcomes(route);
+    let last_success_ms_ago = all_outcomes.iter().filter_map(|outcomes| outcomes.last_success_ms_ago).min();
+    let verdicts =
+        all_outcomes.iter().map(|outcomes| (health(outcomes, last_success_ms_ago), outcomes.status));
+    let worst = verdicts.max_by_key(|(health, _)| health.severity());
+    let Some((health, status)) = worst.filter(|(health, _)| *health != Health::Healthy) else {
+        return finding;
+    };
+
+    let message = format!("Its requests fail with status {status}");
+    let cause = Cause::new(health, "RequestsFail", &message).remedy(remedy(status));
+
+    let failures: u32 = all_outcomes.iter().map(|outcomes| outcomes.failures).sum();
+    let requests: u32 = all_outcomes.iter().map(|outcomes| outcomes.requests).sum();
+    let summary = format!("{failures} of the last {requests} requests failed");
+    let causes = finding.causes.into_iter().chain([cause]);
+
+    Finding { backends: finding.backends, ..Finding::new(summary, causes) }
+}
+
+/// What one node has seen. `last_success_ms_ago` is that of all nodes.
+fn health(outcomes: &Outcomes, last_success_ms_ago: Option<u64>) -> Health {
+    let Some(failure_ms_ago) = outcomes.last_failure_ms_ago else { return Health::Healthy };
+    let has_streak = outcomes.streak >= MIN_FAILURES;
+    let fails_often = outcomes.failures >= MIN_FAILURES && outcomes.failures * 2 >= outcomes.requests;
+
+    match last_success_ms_ago {
+        None if has_streak || failure_ms_ago < SINGLE_FAILURE_MS => Health::Failing,
+        None => Health::Unknown,
+        Some(success_ms_ago) if has_streak && failure_ms_ago < success_ms_ago => Health::Degraded,
+        Some(_) if fails_often && failure_ms_ago < MIXED_RESULTS_MS => Health::Degraded,
+        Some(_) => Health::Healthy,
+    }
+}
+
+fn remedy(status: u16) -> &'static str {
+    match status {
+        502 => {
+            "Check that the backend speaks the protocol that is set for it (backend-protocol or appProtocol), \
+             and read its log"
+        }
+        504 => "The backend responds too slowly or not at all: read its log, or raise the timeout",
+        _ => "Read the backend's log",
+    }
+}

@@ -12,6 +12,11 @@ groups:
         for: 15s
         labels: {severity: warning}
         annotations: {summary: "Node {{ $labels.name }} is unfit ({{ $labels.reason }}). See 'skein cluster status'."}
+      - alert: SkeinProblem
+        expr: max by (kind, namespace, name) (skein_problem) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.kind }} {{ $labels.name }} has a problem. See 'skein why -A'."}
       - alert: SkeinAgentUnreachable
         expr: up{job="skein"} == 0
         for: 2m

@@ -55,6 +55,7 @@ pub struct Limiter {
     memory_released: Notify,
     /// Repeated for as long as something waits for memory.
     memory_shortage: Notify,
+    has_warning: Notify,
 }
 
 struct Queues {
@@ -69,6 +70,8 @@ struct Ledger {
     /// By user. No entry is empty.
     memory_queues: BTreeMap<String, MemoryQueue>,
     next_warning_ms: u64,
+    /// The client and the limit of the last warning, until it is taken.
+    last_warning: Option<(String, Resource)>,
 }
 
 #[derive(Default)]
@@ -105,6 +108,7 @@ impl Limiter {
             refusals: Default::default(),
             memory_queues: BTreeMap::new(),
             next_warning_ms: 0,
+            last_warning: None,
         };
 
         Limiter {
@@ -112,6 +116,7 @@ impl Limiter {
             queues: (limits.requests > 0).then(queues),
             memory_released: Notify::new(),
             memory_shortage: Notify::new(),
+            has_warning: Notify::new(),
         }
     }
 
@@ -126,6 +131,16 @@ impl Limiter {
 
     pub fn refusals(&self, resource: Resource) -> u64 {
         self.ledger.lock().refusals[resource as usize]
+    }
+
+    /// Waits until a client reaches a limit, and returns both. It returns at most once in ten seconds.
+    pub async fn next_warning(&self) -> (String, Resource) {
+        loop {
+            self.has_warning.notified().await;
+            if let Some(warning) = self.ledger.lock().last_warning.take() {
+                return warning;
+            }
+        }
     }
 
     pub fn waiting(&self) -> Waiting {
@@ -189,7 +204,10 @@ impl Account {
 
         if now_ms >= ledger.next_warning_ms {
             ledger.next_warning_ms = now_ms + WARNING_INTERVAL_MS;
+            ledger.last_warning = Some((self.user().into(), resource));
             drop(ledger);
+
+            self.limiter.has_warning.notify_one();
             warn!(client = self.user(), limit = resource.name(), ?scope, "a client has reached a limit");
         }
 

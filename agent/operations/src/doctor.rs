@@ -11,6 +11,7 @@ mod notifications;
 mod overlay;
 mod peer;
 mod privacy;
+mod problems;
 mod ranges;
 mod replicated;
 mod tenants;
@@ -35,6 +36,7 @@ use netfabric::Condition;
 pub use api::skein_v1::doctor::Finding;
 use layout::Layout;
 pub use peer::{Overlay, Peer};
+pub use problems::notes as problem_notes;
 pub use replicated::ListCopies;
 pub use test_pods::serve as serve_test_pods;
 

@@ -1,4 +1,4 @@
-//! The Node's status, the controllers' driver, notifications, checks, metrics and drills.
+//! The Node's status, the controllers' driver, the list of problems, notifications, checks, metrics and drills.
 
 pub mod controllers;
 pub mod doctor;
@@ -6,3 +6,4 @@ pub mod drills;
 pub mod monitor;
 pub mod node;
 pub mod notifications;
+pub mod problems;

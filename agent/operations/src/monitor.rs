@@ -4,13 +4,14 @@
 
 pub mod autoscaler;
 pub mod census;
-mod clients;
+pub mod clients;
 mod containers;
 pub mod custom_kinds;
 pub mod failover;
 pub mod history;
 mod kubelet;
 mod page;
+mod problems;
 pub mod recent;
 mod replicated;
 mod state;
@@ -30,6 +31,7 @@ use futures_util::StreamExt;
 use parking_lot::Mutex;
 use runtime::Runtime;
 
+use crate::problems::{Inspector, proxies};
 use usage::{NodeUsage, Sampler};
 
 /// How long a node may take to report. Its first sample takes a second.
@@ -89,6 +91,7 @@ impl Report {
 pub struct Monitor {
     pub cluster: Arc<Cluster>,
     runtime: Arc<Runtime>,
+    pub inspector: Arc<Inspector>,
     credential: Credential,
     sampler: Sampler,
     recent: Mutex<recent::RecentUsage>,
@@ -97,11 +100,12 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    pub fn new(cluster: Arc<Cluster>, runtime: Arc<Runtime>, credential: Credential) -> Monitor {
+    pub fn new(cluster: Arc<Cluster>, inspector: Arc<Inspector>, credential: Credential) -> Monitor {
         let assigned_pods = Mutex::new(kubelet::AssignedPods::new(cluster.name().into()));
         Monitor {
             cluster,
-            runtime,
+            runtime: inspector.runtime.clone(),
+            inspector,
             credential,
             sampler: Sampler::default(),
             recent: Mutex::default(),
@@ -137,6 +141,10 @@ impl Monitor {
     pub async fn handle(&self, path: &str) -> Response {
         if let Some(uid) = path.strip_prefix(recent::PATH_PREFIX) {
             return Response::Usage(self.recent.lock().points(uid, clock::millis()).to_string().into_bytes());
+        }
+
+        if path == proxies::PATH {
+            return proxies::local_report();
         }
 
         match Report::from_path(path) {

@@ -1,6 +1,6 @@
 //! Notifications: the leader tells webhooks when a problem of the cluster begins and ends (docs/operate/notifications.md).
 //!
-//! [`sources`] finds the problems, and [`planner`] decides what is queued and sent. This module drives them. All that a
+//! [`observations`] turns the list of problems into alerts, and [`planner`] decides what is queued and sent. This module drives them. All that a
 //! receiver has been or is still to be told is in the store ([`queue`]), so the next leader continues from there.
 //!
 //! - Problems are compared with those announced. Events would expire, and say nothing when a problem ends. A
@@ -14,50 +14,92 @@
 //! - A failed heartbeat is only logged, or an idle cluster would write.
 
 pub mod alert;
+mod basic_alerts;
+mod confirmation;
 pub mod delivery;
 mod formats;
 mod heartbeat;
+mod observations;
 mod planner;
 pub mod queue;
 pub mod settings;
-mod sources;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use agent_cluster::clock;
+use agent_cluster::store::Subscription;
 use agent_cluster::store::subscriptions::Stopped;
-use agent_cluster::store::{PrefixChanges, Subscription};
-use agent_cores::timing;
 use agent_objects::objects::Objects;
-use api::typed::Secret;
+use api::skein_v1::{Diagnosis, Health};
+use diagnosis::Source;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use raft_store::{Epoch, Transaction, View};
+use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
+use crate::problems::{Audience, Inspector, Reuse};
 use planner::{Delivery, Now, Outcome, Planner};
-use sources::Sources;
 
-/// The shortest time between two plans that changes of objects cause, so that a burst of them costs one.
-const MIN_INTERVAL_MS: u64 = 250;
-/// The longest time between two plans. Certificates expire and backups become overdue without any write.
-const MAX_INTERVAL_MS: u64 = 60_000;
+/// The shortest time between two lists, so that a burst of changes costs one.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a list, as a multiple of the time that it has taken.
+const PAUSE_FACTOR: u32 = 20;
+/// The longest time between two lists, while there are problems and while there are none. Certificates expire and
+/// requests fail without any write.
+const PROBLEM_INTERVAL: Duration = Duration::from_secs(10);
+const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 const WRITE_RETRY_MS: u64 = 1_000;
 
+/// `None` until this leader has made its first list.
+type List = Option<Arc<Vec<Diagnosis>>>;
+
 /// Runs on the leader until the store stops.
-pub async fn lead(objects: &Objects, epoch: Epoch) {
+pub async fn lead(inspector: &Arc<Inspector>, epoch: Epoch) {
     tokio::select! {
-        _ = notify(objects, epoch) => {}
-        _ = heartbeat::run(&objects.keys) => {}
+        _ = notify(inspector, epoch) => {}
+        _ = heartbeat::run(&inspector.objects.keys) => {}
     }
 }
 
-/// Follows no object while there is no receiver.
-async fn notify(objects: &Objects, epoch: Epoch) -> Result<(), Stopped> {
+/// Lists no problems while there is no receiver.
+async fn notify(inspector: &Arc<Inspector>, epoch: Epoch) -> Result<(), Stopped> {
+    let objects = &inspector.objects;
+
     loop {
         subscribe(objects).wait_for(has_work).await?;
-        Driver::new(objects, epoch).run().await?;
+
+        let (sender, lists) = watch::channel(None);
+        tokio::select! {
+            () = keep_listing(inspector, sender) => {}
+            result = Driver::new(objects, epoch).run(lists) => result?,
+        }
+    }
+}
+
+/// Never returns.
+async fn keep_listing(inspector: &Arc<Inspector>, lists: watch::Sender<List>) {
+    let mut changes = inspector.objects.store.objects();
+    let core = |source: &dyn Source, now| diagnosis::survey(source, now, None);
+
+    loop {
+        changes.mark_unchanged();
+        let mut pause = MIN_INTERVAL;
+        let mut interval = MIN_INTERVAL;
+
+        if let Ok(inspection) = inspector.run(Audience::Receivers, Reuse::Recent, core).await
+            && !inspection.is_stale
+        {
+            let has_problems = inspection.result.iter().any(|entry| entry.health != Health::Unknown);
+            interval = if has_problems { PROBLEM_INTERVAL } else { IDLE_INTERVAL };
+            pause = (inspection.cost * PAUSE_FACTOR).clamp(MIN_INTERVAL, IDLE_INTERVAL);
+            lists.send_replace(Some(Arc::new(inspection.result)));
+        }
+
+        tokio::time::sleep(pause).await;
+        let _ = tokio::time::timeout(interval.saturating_sub(pause), changes.changed()).await;
     }
 }
 
@@ -74,7 +116,6 @@ fn has_work(view: &View) -> bool {
 struct Driver<'a> {
     objects: &'a Objects,
     epoch: Epoch,
-    sources: Sources,
     planner: Planner,
     /// At most one for each receiver.
     deliveries: FuturesUnordered<BoxFuture<'a, Outcome>>,
@@ -82,21 +123,12 @@ struct Driver<'a> {
 
 impl<'a> Driver<'a> {
     fn new(objects: &'a Objects, epoch: Epoch) -> Driver<'a> {
-        Driver {
-            objects,
-            epoch,
-            sources: Sources::new(),
-            planner: Planner::default(),
-            deliveries: FuturesUnordered::new(),
-        }
+        Driver { objects, epoch, planner: Planner::default(), deliveries: FuturesUnordered::new() }
     }
 
     /// Returns once there is no work left.
-    async fn run(mut self) -> Result<(), Stopped> {
-        let mut changes = Sources::subscribe(subscribe(self.objects));
-        let mut own_keys = PrefixChanges::watching([settings::RECEIVER_PREFIX, queue::PREFIX]);
-        let mut planned_ms = 0;
-        let mut due_ms = 0;
+    async fn run(mut self, mut lists: watch::Receiver<List>) -> Result<(), Stopped> {
+        let mut changes = subscribe(self.objects);
 
         loop {
             let view = changes.view();
@@ -104,34 +136,27 @@ impl<'a> Driver<'a> {
                 return Ok(());
             }
 
-            let have_sources_changed = self.sources.advance_to(&view);
-            if own_keys.poll_changed(&view) || have_sources_changed {
-                due_ms = due_ms.min(planned_ms + MIN_INTERVAL_MS);
-            }
+            let list = lists.borrow_and_update().clone();
+            let due_ms = match list {
+                Some(list) => self.step(&view, &list).await,
+                None => u64::MAX,
+            };
+            drop(view);
 
-            if clock::millis() >= due_ms {
-                planned_ms = clock::millis();
-                due_ms = self.step(&view).await.min(planned_ms + MAX_INTERVAL_MS);
-            }
-
-            let pause = Duration::from_millis(due_ms.saturating_sub(clock::millis()));
+            let pause = Duration::from_millis(due_ms.saturating_sub(clock::millis())).min(IDLE_INTERVAL);
             tokio::select! {
                 changed = changes.changed() => changed?,
-                Some(outcome) = self.deliveries.next() => {
-                    self.planner.record(outcome, clock::millis());
-                    due_ms = 0;
-                }
+                Ok(()) = lists.changed() => {}
+                Some(outcome) = self.deliveries.next() => self.planner.record(outcome, clock::millis()),
                 () = tokio::time::sleep(pause) => {}
             }
         }
     }
 
     /// Makes a plan and carries it out. Returns when the next one is due.
-    async fn step(&mut self, view: &View) -> u64 {
-        self.read_certificates(view).await;
-
+    async fn step(&mut self, view: &View, list: &[Diagnosis]) -> u64 {
         let now = Now { monotonic_ms: clock::millis(), wall: clock::agreed() };
-        let plan = self.planner.plan(view, &self.sources.observe(view, now.wall), now);
+        let plan = self.planner.plan(view, &observations::of(view, list), now);
         for delivery in plan.deliveries {
             self.deliveries.push(deliver(self.objects, delivery).boxed());
         }
@@ -144,18 +169,6 @@ impl<'a> Driver<'a> {
         }
 
         due_ms
-    }
-
-    /// Without the keys, the other problems are still reported.
-    async fn read_certificates(&mut self, view: &View) {
-        if !self.sources.has_unread_certificates() {
-            return;
-        }
-
-        let cipher = tokio::time::timeout(timing::REQUEST_DEADLINE.get(), self.objects.cipher(Secret::KIND));
-        if let Ok(Ok(cipher)) = cipher.await {
-            self.sources.read_certificates(view, &cipher);
-        }
     }
 }
 
@@ -177,5 +190,8 @@ async fn deliver(objects: &Objects, Delivery { receiver, key, message }: Deliver
         Err(error) => warn!(receiver = receiver.name, %error, "cannot deliver a notification; will retry"),
     }
 
-    Outcome { receiver_id: receiver.id, key, error: result.err().map(|error| error.to_string()) }
+    let error = result.err();
+    let is_refusal = error.as_ref().is_some_and(delivery::DeliveryError::is_about_content);
+
+    Outcome { receiver_id: receiver.id, key, error: error.map(|error| error.to_string()), is_refusal }
 }

@@ -88,6 +88,7 @@ pub struct ApiServer {
     pub builder: Arc<Builder>,
     pub fabric: FabricHandle,
     pub monitor: Arc<agent_operations::monitor::Monitor>,
+    pub inspector: Arc<agent_operations::problems::Inspector>,
     pub drills: Arc<agent_operations::drills::Drills>,
     pub passwords: Arc<Passwords>,
     pub credential: agent_cluster::identity::credential::Credential,

@@ -58,7 +58,7 @@ pub async fn run(
                 () = agent_server::server::aggregation::keeper::run(&images.objects, &credential) => {}
                 () = images.objects.check_policy_types() => {}
                 () = backups::runs::lead(&backups, epoch) => {}
-                () = agent_operations::notifications::lead(&images.objects, epoch) => {}
+                () = agent_operations::notifications::lead(&monitor.inspector, epoch) => {}
                 () = sessions::run(&cluster.store) => {}
                 _ = leadership.wait_for(|state| state.epoch != Some(epoch)) => {}
             }

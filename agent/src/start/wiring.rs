@@ -35,7 +35,8 @@ use agent_objects::objects::{Objects, token_secrets};
 use agent_operations::drills::{self, Drills};
 use agent_operations::monitor::Monitor;
 use agent_operations::node::{StatusSources, shutdown};
-use agent_operations::{controllers, node};
+use agent_operations::problems::Inspector;
+use agent_operations::{controllers, node, notifications};
 use agent_pods::builds::Builder;
 use agent_pods::pods;
 use agent_pods::pods::PodHost;
@@ -167,7 +168,14 @@ pub(super) async fn start(
     });
 
     // The servers for clients and for other nodes.
-    let monitor = Arc::new(Monitor::new(cluster.clone(), host.runtime.clone(), credential.clone()));
+    let inspector = Arc::new(Inspector {
+        objects: host.objects.clone(),
+        runtime: host.runtime.clone(),
+        lifecycle: host.lifecycle.clone(),
+        failing_receivers: notifications::queue::failures,
+    });
+    let monitor = Arc::new(Monitor::new(cluster.clone(), inspector, credential.clone()));
+    spawn(agent_operations::monitor::clients::report_refusals(cluster.clone()));
     spawn(agent_operations::monitor::recent::run(monitor.clone()));
     spawn(agent_operations::monitor::custom_kinds::run(cluster.store.clone()));
     let (jobs, job_queue) = backups::jobs::queue();
@@ -295,6 +303,7 @@ fn api_server(
         events: Default::default(),
         builder: Arc::new(builder),
         monitor: monitor.clone(),
+        inspector: monitor.inspector.clone(),
         fabric: fabric.clone(),
         drills: Arc::new(Drills::new(cluster.clone(), runtime.clone(), pings.clone())),
         backups: backups.clone(),

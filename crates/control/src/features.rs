@@ -117,6 +117,8 @@ pub const CREDENTIAL_RENEWAL: Version = RELEASE_0_4;
 pub const VOLUME_REPAIRS: Version = RELEASE_0_4;
 /// Nodes publish how much data their volumes hold.
 pub const VOLUME_USAGE: Version = RELEASE_0_4;
+/// Alerts for every entry in the list of problems, and receivers' filters and silences.
+pub const ALL_ALERTS: Version = RELEASE_0_4;
 
 #[cfg(test)]
 mod tests {

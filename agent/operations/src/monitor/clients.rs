@@ -1,8 +1,32 @@
-//! The series about the limits on clients. Their labels come from fixed lists.
+//! Reports the limits on clients: as series, whose labels come from fixed lists, and as events.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use agent_cluster::client_limits::{self, Resource};
+use agent_cluster::cluster::Cluster;
+use agent_cluster::events::Report;
+use agent_cluster::store;
+use api::typed::Node;
 
 use super::page::{Labels, Page, labels};
+
+const EVENT_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Records an event while a client reaches a limit, which puts this node on the list of problems.
+pub async fn report_refusals(cluster: Arc<Cluster>) {
+    let Some(limiter) = client_limits::limiter() else { return };
+
+    loop {
+        let (client, resource) = limiter.next_warning().await;
+        if let Some(node) = store::get(&cluster.store.view(), Node::KIND, "", cluster.name()) {
+            let message = format!("The client {client} has reached the limit on {}", resource.name());
+            Report::warning(Node::KIND, &node, "ClientLimitReached", &message).send(&cluster).await;
+        }
+
+        tokio::time::sleep(EVENT_INTERVAL).await;
+    }
+}
 
 pub(super) fn add(page: &mut Page) {
     let Some(limiter) = client_limits::limiter() else { return };

@@ -64,6 +64,11 @@ fn rows_by<const N: usize>(label: &'static str, counts: [(&str, usize); N]) -> [
 pub async fn page(monitor: &Monitor) -> String {
     let cluster = &monitor.cluster;
     let mut page = Page::default();
+    // First, so that the census counts its caches as they are now.
+    if cluster.store.leader() == Some(cluster.me()) {
+        super::problems::add(&mut page, &monitor.inspector).await;
+    }
+
     let view = cluster.store.view();
     METRICS.register(&mut page.0);
 

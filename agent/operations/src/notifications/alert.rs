@@ -1,5 +1,8 @@
 //! Alerts, and the messages that announce their beginning and their end. Their JSON is both stored and sent.
 
+use std::collections::BTreeMap;
+
+use api::skein_v1::Severity;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +14,9 @@ const MAX_TEXT_BYTES: usize = 600;
 pub enum AlertName {
     NodeDown,
     NodeUnfit,
+    ClusterDegraded,
+    DiskFilling,
+    NodeDegraded,
     BackupFailed,
     VolumeDegraded,
     CredentialExpiring,
@@ -18,8 +24,31 @@ pub enum AlertName {
     VolumeFull,
     VolumeUnverified,
     RolloutFailed,
+    WorkloadUnhealthy,
+    JobUnhealthy,
+    ClaimUnhealthy,
+    RouteUnhealthy,
+    ObjectUnhealthy,
+    /// Sent instead of a message that the receiver refuses, and never stored.
+    MessageRefused,
     /// Sent on request, and never stored.
     Test,
+}
+
+impl AlertName {
+    /// Whether every receiver gets it. The others need a filter, and cluster version 7.
+    pub fn is_basic(self) -> bool {
+        use AlertName::*;
+
+        match self {
+            NodeDown | NodeUnfit | BackupFailed | VolumeDegraded | CredentialExpiring
+            | CertificateExpiring | VolumeFull | VolumeUnverified | RolloutFailed | MessageRefused | Test => {
+                true
+            }
+            ClusterDegraded | DiskFilling | NodeDegraded | WorkloadUnhealthy | JobUnhealthy
+            | ClaimUnhealthy | RouteUnhealthy | ObjectUnhealthy => false,
+        }
+    }
 }
 
 /// Identifies a problem from its beginning to its end.
@@ -34,11 +63,69 @@ pub struct AlertId {
 pub struct Alert {
     #[serde(flatten)]
     pub id: AlertId,
-    /// A new reason is announced, but a new summary alone is not.
+    /// A new reason or a higher severity is announced, but a new summary alone is not.
     pub reason: String,
     /// What is wrong, on one line.
     pub summary: String,
+    /// `None` for a receiver without a filter, as is the namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub severity: Option<Severity>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
 }
+
+impl Alert {
+    pub fn new(id: AlertId, reason: &str, summary: &str) -> Alert {
+        Alert { id, reason: reason.into(), summary: one_line(summary), severity: None, namespace: None }
+    }
+
+    pub fn with_severity(self, severity: Severity) -> Alert {
+        Alert { severity: Some(severity), ..self }
+    }
+
+    /// The namespace of a cluster-wide subject is empty.
+    pub fn in_namespace(self, namespace: &str) -> Alert {
+        Alert { namespace: (!namespace.is_empty()).then(|| namespace.into()), ..self }
+    }
+}
+
+/// The state of a subject that is not known to be well.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Observation {
+    Problem(Alert),
+    /// A state that routine operations pass through. It is a problem only if it lasts.
+    Tentative(Alert),
+    /// Like `Tentative`, but it may also come and go while the problem lasts, as in a crash loop.
+    Unsteady {
+        alert: Alert,
+        /// The alert about its cause. A receiver that gets that one does not need this.
+        explained_by: Option<AlertId>,
+    },
+    /// No problem begins with this state, but none has ended yet.
+    Undecided,
+}
+
+impl Observation {
+    pub fn alert(&self) -> Option<&Alert> {
+        match self {
+            Observation::Problem(alert)
+            | Observation::Tentative(alert)
+            | Observation::Unsteady { alert, .. } => Some(alert),
+            Observation::Undecided => None,
+        }
+    }
+
+    pub fn alert_mut(&mut self) -> Option<&mut Alert> {
+        match self {
+            Observation::Problem(alert)
+            | Observation::Tentative(alert)
+            | Observation::Unsteady { alert, .. } => Some(alert),
+            Observation::Undecided => None,
+        }
+    }
+}
+
+pub type Observations = BTreeMap<AlertId, Observation>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -65,13 +152,32 @@ pub struct Message {
 
 impl Message {
     pub fn test(id: String, receiver: &str, now: Timestamp) -> Message {
-        let alert = Alert {
-            id: AlertId { name: AlertName::Test, subject: format!("receiver/{receiver}") },
-            reason: "Requested".into(),
-            summary: "This is a test from 'skein notifications test'. Nothing is wrong.".into(),
-        };
+        let alert_id = AlertId { name: AlertName::Test, subject: format!("receiver/{receiver}") };
+        let summary = "This is a test from 'skein notifications test'. Nothing is wrong.";
+        let alert = Alert::new(alert_id, "Requested", summary);
 
         Message { id, alerts: vec![Change { status: Status::Firing, time: whole_seconds(now), alert }] }
+    }
+
+    pub fn count(&self, status: Status) -> usize {
+        self.alerts.iter().filter(|change| change.status == status).count()
+    }
+
+    /// A replacement that is short, and has no text that users wrote.
+    pub fn shortened(&self, receiver: &str) -> Message {
+        let firing_count = self.count(Status::Firing);
+        let summary = format!(
+            "A message was refused, in which {firing_count} problems began and {} ended. See 'skein why -A'.",
+            self.count(Status::Resolved)
+        );
+
+        let id = AlertId { name: AlertName::MessageRefused, subject: format!("receiver/{receiver}") };
+        let change = Change {
+            status: if firing_count > 0 { Status::Firing } else { Status::Resolved },
+            time: self.alerts.last().map_or(Timestamp::UNIX_EPOCH, |change| change.time),
+            alert: Alert::new(id, "Refused", &summary),
+        };
+        Message { id: format!("{}-short", self.id), alerts: vec![change] }
     }
 }
 

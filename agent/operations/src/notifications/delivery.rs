@@ -53,6 +53,15 @@ pub enum DeliveryError {
     Refused(StatusCode),
 }
 
+impl DeliveryError {
+    /// Whether the receiver objects to the message itself, so that repeating it is of no use.
+    pub fn is_about_content(&self) -> bool {
+        let statuses =
+            [StatusCode::BAD_REQUEST, StatusCode::PAYLOAD_TOO_LARGE, StatusCode::UNPROCESSABLE_ENTITY];
+        matches!(self, DeliveryError::Refused(status) if statuses.contains(status))
+    }
+}
+
 /// A target that has been checked.
 pub struct Address {
     /// The part of the URL that may be shown.

@@ -2,13 +2,15 @@
 //!
 //! Summaries may quote what users have written. They appear only in the body, and never as markup.
 
-use api::skein_v1::NotificationFormat;
+use api::skein_v1::{NotificationFormat, Severity};
 use serde_json::json;
 
 use super::alert::{Change, Message, Status};
 
 /// ntfy turns a body of more than 4,096 bytes into an attachment.
-const MAX_TEXT_BYTES: usize = 3_800;
+const MAX_NTFY_BYTES: usize = 3_800;
+/// Discord's URL for Slack's format takes 2,000 characters, including the title and the last line.
+const MAX_SLACK_BYTES: usize = 1_800;
 /// The digits of the cluster's ID that a title shows.
 const CLUSTER_DIGITS: usize = 8;
 
@@ -28,16 +30,19 @@ pub fn payload(format: NotificationFormat, cluster: &str, message: &Message) -> 
             ("application/json", body.to_string())
         }
         NotificationFormat::Slack => {
-            let text = escape_for_slack(&format!("{title}\n{}", lines(message)));
+            let text = format!("{title}\n{}", lines(message, MAX_SLACK_BYTES, escape_for_slack));
             let body = json!({"text": text, "mrkdwn": false, "unfurl_links": false, "unfurl_media": false});
             ("application/json", body.to_string())
         }
         NotificationFormat::Ntfy => {
-            let is_urgent = count(message, Status::Firing) > 0;
-            let (priority, tag) =
-                if is_urgent { ("high", "warning") } else { ("default", "white_check_mark") };
+            let is_urgent = |change: &Change| {
+                change.status == Status::Firing && change.alert.severity != Some(Severity::Warning)
+            };
+            let priority = if message.alerts.iter().any(is_urgent) { "high" } else { "default" };
+            let tag = if message.count(Status::Firing) > 0 { "warning" } else { "white_check_mark" };
+
             headers.extend([("title", title), ("priority", priority.into()), ("tags", tag.into())]);
-            ("text/plain; charset=utf-8", lines(message))
+            ("text/plain; charset=utf-8", lines(message, MAX_NTFY_BYTES, str::to_string))
         }
     };
 
@@ -45,13 +50,9 @@ pub fn payload(format: NotificationFormat, cluster: &str, message: &Message) -> 
     Payload { headers, body }
 }
 
-fn count(message: &Message, status: Status) -> usize {
-    message.alerts.iter().filter(|change| change.status == status).count()
-}
-
 fn title(cluster: &str, message: &Message) -> String {
     let cluster = cluster.get(..CLUSTER_DIGITS).unwrap_or(cluster);
-    let counts = match (count(message, Status::Firing), count(message, Status::Resolved)) {
+    let counts = match (message.count(Status::Firing), message.count(Status::Resolved)) {
         (firing, 0) => format!("{firing} firing"),
         (0, resolved) => format!("{resolved} resolved"),
         (firing, resolved) => format!("{firing} firing, {resolved} resolved"),
@@ -61,7 +62,7 @@ fn title(cluster: &str, message: &Message) -> String {
 }
 
 /// One line for each change, as many as fit. The most important come first, and those of one alert stay in order.
-fn lines(message: &Message) -> String {
+fn lines(message: &Message, max_bytes: usize, escape: fn(&str) -> String) -> String {
     let mut changes: Vec<&Change> = message.alerts.iter().collect();
     changes.sort_by_key(|change| change.alert.id.name);
 
@@ -69,10 +70,10 @@ fn lines(message: &Message) -> String {
     let mut bytes = 0;
     for (index, Change { status, time, alert }) in changes.iter().copied().enumerate() {
         let word = if *status == Status::Firing { "FIRING" } else { "RESOLVED" };
-        let line = format!("{word} {time}: {}", alert.summary);
+        let line = format!("{word} {time}: {}", escape(&alert.summary));
 
         bytes += line.len() + 1;
-        if bytes > MAX_TEXT_BYTES {
+        if bytes > max_bytes {
             lines.push(format!("And {} more. See 'skein notifications ls'.", changes.len() - index));
             break;
         }
@@ -101,8 +102,7 @@ mod tests {
 
     fn change(status: Status, name: AlertName, summary: &str) -> Change {
         let id = AlertId { name, subject: "node/a".into() };
-        let alert = Alert { id, reason: "Dead".into(), summary: summary.into() };
-        Change { status, time: Timestamp::UNIX_EPOCH, alert }
+        Change { status, time: Timestamp::UNIX_EPOCH, alert: Alert::new(id, "Dead", summary) }
     }
 
     fn message(alerts: Vec<Change>) -> Message {
@@ -132,6 +132,18 @@ mod tests {
         assert!(text.contains("&lt;!channel&gt;") && text.ends_with("&amp;lt;"), "{text}");
         assert!(["<", ">", "@here", "]("].iter().all(|markup| !text.contains(markup)), "{text}");
         assert_eq!(body["mrkdwn"], false);
+    }
+
+    #[test]
+    fn slack_gets_fewer_than_2000_characters_also_after_escaping() {
+        for summary in ["x".repeat(140), "&<".repeat(100), "&".repeat(600)] {
+            let changes = vec![change(Status::Firing, AlertName::RolloutFailed, &summary); 50];
+            let body: Value =
+                payload(NotificationFormat::Slack, CLUSTER, &message(changes)).body.parse().unwrap();
+
+            let text = body["text"].as_str().unwrap();
+            assert!(text.len() < 2_000 && text.contains("more. See"), "{text}");
+        }
     }
 
     #[test]

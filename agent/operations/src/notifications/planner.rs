@@ -10,19 +10,22 @@ use std::collections::BTreeMap;
 
 use agent_cluster::store::TransactionBuilder;
 use api::skein_v1::DeliveryFailure;
+use control::features;
 use jiff::Timestamp;
 use raft_store::{Transaction, View};
 use serde_json::json;
 
-use super::alert::{Alert, AlertId, Change, Message, Status, one_line, whole_seconds};
+use super::alert::{
+    Alert, AlertId, Change, Message, Observation, Observations, Status, one_line, whole_seconds,
+};
+use super::confirmation::{Confirmation, Confirmed};
 use super::queue::{self, MAX_CHANGES, MAX_MESSAGES, Queue};
 use super::settings::Receiver;
-use super::sources::{Observation, Observations};
 
 /// How long changes are collected for one message.
 const GROUP_MS: u64 = 10_000;
-/// How long a problem that usually passes by itself must last.
-const PATIENCE_MS: u64 = 30_000;
+/// A message that is refused for its content this often in a row is replaced by a short one.
+const MAX_REFUSALS: u32 = 3;
 /// The delay after a failed delivery. It doubles with each further one.
 const FIRST_RETRY_MS: u64 = 1_000;
 const MAX_RETRY_MS: u64 = 60_000;
@@ -66,16 +69,17 @@ pub struct Outcome {
     pub receiver_id: String,
     pub key: String,
     pub error: Option<String>,
+    /// The receiver has objected to the message itself.
+    pub is_refusal: bool,
 }
 
-/// The problems of the cluster. `None` means that an announced problem is neither resolved nor changed.
-type Problems<'a> = BTreeMap<&'a AlertId, Option<&'a Alert>>;
+/// The problems for one receiver. `None` means that an announced problem is neither resolved nor changed.
+type Problems<'a> = BTreeMap<&'a AlertId, Option<Alert>>;
 
 /// The timers of one leader.
 #[derive(Default)]
 pub struct Planner {
-    /// Since when each tentative problem has been observed.
-    tentative_since_ms: BTreeMap<AlertId, u64>,
+    confirmation: Confirmation,
     /// By the receiver's ID.
     progress: BTreeMap<String, Progress>,
 }
@@ -86,6 +90,8 @@ struct Progress {
     attempt: Attempt,
     /// The number of failed attempts in a row.
     failures: u32,
+    /// How often the oldest message has been refused for its content.
+    refusals: u32,
     /// The receiver's sealed target at the last attempt. Every replacement changes it, because of the nonce.
     attempted_target: String,
 }
@@ -109,13 +115,22 @@ enum Attempt {
 impl Planner {
     pub fn plan(&mut self, view: &View, observations: &Observations, now: Now) -> Plan {
         let mut plan = Plan::default();
-        let problems = self.confirm(observations, now, &mut plan);
+        let confirmed = self.confirmation.confirm(observations, now.monotonic_ms);
+        plan.wake_ms = self.confirmation.next_change_ms(now.monotonic_ms);
 
         let receivers = Receiver::all(view);
         self.progress.retain(|id, _| receivers.iter().any(|receiver| receiver.id == *id));
         plan.writes.extend(delete_orphans(view, &receivers));
 
         for receiver in &receivers {
+            // Afterwards, the receiver is told how the cluster differs from what it knows.
+            let silence = receiver.silenced_until.map(|end| end.duration_since(now.wall).as_millis());
+            let silence_ms = u64::try_from(silence.unwrap_or(0)).unwrap_or(0);
+            if !plan.is_due(now.monotonic_ms.saturating_add(silence_ms), now) {
+                continue;
+            }
+
+            let problems = select(view, receiver, &confirmed, observations);
             let progress = self.progress.entry(receiver.id.clone()).or_default();
             progress.collect(view, receiver, &problems, now, &mut plan);
             progress.deliver(view, receiver, now, &mut plan);
@@ -124,39 +139,46 @@ impl Planner {
         plan
     }
 
-    pub fn record(&mut self, Outcome { receiver_id, key, error }: Outcome, now_ms: u64) {
+    pub fn record(&mut self, Outcome { receiver_id, key, error, is_refusal }: Outcome, now_ms: u64) {
         let Some(progress) = self.progress.get_mut(&receiver_id) else { return };
         let Some(error) = error else {
             progress.failures = 0;
+            progress.refusals = 0;
             progress.attempt = Attempt::Accepted { key };
             return;
         };
 
         let delay_ms = (FIRST_RETRY_MS << progress.failures.min(16)).min(MAX_RETRY_MS);
         progress.failures = progress.failures.saturating_add(1);
+        progress.refusals = if is_refusal { progress.refusals.saturating_add(1) } else { 0 };
         progress.attempt = Attempt::Failed { error: one_line(&error), retry_ms: now_ms + delay_ms };
     }
+}
 
-    /// Counts the tentative problems that have lasted long enough.
-    fn confirm<'a>(&mut self, observations: &'a Observations, now: Now, plan: &mut Plan) -> Problems<'a> {
-        self.tentative_since_ms
-            .retain(|id, _| matches!(observations.get(id), Some(Observation::Tentative(_))));
+/// What one receiver should know.
+fn select<'a>(
+    view: &View,
+    receiver: &Receiver,
+    confirmed: &'a Confirmed,
+    observations: &Observations,
+) -> Problems<'a> {
+    // An older leader could not read a queue with the newer alerts.
+    let is_available = |alert: &&Alert| alert.id.name.is_basic() || view.version() >= features::ALL_ALERTS;
+    let select = |alert: Option<&Alert>| receiver.select(alert.filter(is_available)?);
 
-        let mut problems = Problems::new();
-        for (id, observation) in observations {
-            let alert = match observation {
-                Observation::Problem(alert) => Some(alert),
-                Observation::Tentative(alert) => {
-                    let since_ms = *self.tentative_since_ms.entry(id.clone()).or_insert(now.monotonic_ms);
-                    plan.is_due(since_ms + PATIENCE_MS, now).then_some(alert)
-                }
-                Observation::Undecided => None,
-            };
-            problems.insert(id, alert);
-        }
+    let mut problems = Problems::new();
+    for (id, alert) in confirmed {
+        let is_explained = match observations.get(id) {
+            Some(Observation::Unsteady { explained_by: Some(cause), .. }) => {
+                select(observations.get(cause).and_then(Observation::alert)).is_some()
+            }
+            _ => false,
+        };
 
-        problems
+        problems.insert(id, if is_explained { None } else { select(alert.as_ref()) });
     }
+
+    problems
 }
 
 impl Progress {
@@ -178,6 +200,12 @@ impl Progress {
         }
 
         let group_key = queue.group_key();
+        let since_ms = *self.group_since_ms.get_or_insert(now.monotonic_ms);
+        let is_complete = plan.is_due(since_ms + GROUP_MS, now) && queue.message_count() < MAX_MESSAGES;
+        if is_complete {
+            update_summaries(&mut group, problems);
+        }
+
         let mut write =
             TransactionBuilder::new().expect_unchanged(&group_key, view.get(group_key.as_bytes()));
         for Change { status, alert, .. } in &changes {
@@ -187,8 +215,7 @@ impl Progress {
             };
         }
 
-        let since_ms = *self.group_since_ms.get_or_insert(now.monotonic_ms);
-        if plan.is_due(since_ms + GROUP_MS, now) && queue.message_count() < MAX_MESSAGES {
+        if is_complete {
             let message = Message { id: format!("{}-{}", receiver.id, view.revision().0), alerts: group };
             let key = queue.message_key(view.revision());
             plan.writes.push(write.delete(&group_key).put(&key, json!(message).to_string()).build());
@@ -208,7 +235,10 @@ impl Progress {
                 return;
             }
             // The failures say nothing about the new settings.
-            Attempt::Failed { .. } if self.attempted_target != receiver.sealed => self.failures = 0,
+            Attempt::Failed { .. } if self.attempted_target != receiver.sealed => {
+                self.failures = 0;
+                self.refusals = 0;
+            }
             Attempt::Failed { error, retry_ms } => {
                 plan.writes.extend(store_failure(&queue, error, now));
                 if !plan.is_due(*retry_ms, now) {
@@ -222,7 +252,22 @@ impl Progress {
         if let Some((key, message)) = queue.first_message() {
             self.attempt = Attempt::InFlight;
             self.attempted_target.clone_from(&receiver.sealed);
+
+            // While the short form is refused too, the two take turns, in case the receiver is repaired.
+            let is_short = self.refusals >= MAX_REFUSALS && (self.refusals - MAX_REFUSALS).is_multiple_of(2);
+            let message = if is_short { message.shortened(&receiver.name) } else { message };
             plan.deliveries.push(Delivery { receiver: receiver.clone(), key, message });
+        }
+    }
+}
+
+/// What a problem affects becomes clear while its group is open.
+fn update_summaries(group: &mut [Change], problems: &Problems) {
+    for Change { alert, .. } in group.iter_mut().filter(|change| change.status == Status::Firing) {
+        if let Some(Some(current)) = problems.get(&alert.id)
+            && current.reason == alert.reason
+        {
+            alert.summary.clone_from(&current.summary);
         }
     }
 }
@@ -231,8 +276,9 @@ impl Progress {
 fn changes(announced: &BTreeMap<AlertId, Alert>, problems: &Problems, time: Timestamp) -> Vec<Change> {
     let mut changes = Vec::new();
 
-    for alert in problems.values().copied().flatten() {
-        if announced.get(&alert.id).is_none_or(|old| old.reason != alert.reason) {
+    for alert in problems.values().flatten() {
+        let is_worse = |old: &Alert| old.severity.is_some() && alert.severity > old.severity;
+        if announced.get(&alert.id).is_none_or(|old| old.reason != alert.reason || is_worse(old)) {
             changes.push(Change { status: Status::Firing, time, alert: alert.clone() });
         }
     }

@@ -9,6 +9,7 @@ use api::skein_v1::DeliveryFailure;
 use raft_store::{Revision, View};
 
 use super::alert::{Alert, AlertId, Change, Message};
+use super::settings::Receiver;
 
 /// A receiver's ID follows.
 pub const PREFIX: &str = "c/notifications/";
@@ -16,6 +17,12 @@ pub const PREFIX: &str = "c/notifications/";
 pub const MAX_MESSAGES: usize = 100;
 /// The most changes in a message.
 pub const MAX_CHANGES: usize = 50;
+
+/// The receivers whose last delivery has failed, by name.
+pub fn failures(view: &View) -> Vec<(String, DeliveryFailure)> {
+    let failure = |receiver: Receiver| Some((receiver.name, Queue::of(view, &receiver.id).failure()?));
+    Receiver::all(view).into_iter().filter_map(failure).collect()
+}
 
 pub struct Queue<'a> {
     view: &'a View,

@@ -2,19 +2,23 @@
 
 use agent_cluster::keyring::Secrets;
 use agent_cluster::store::{get_json, read_json};
-use api::skein_v1::{NotificationFormat, WebhookTarget};
+use api::skein_v1::{AlertFilter, NotificationFormat, WebhookTarget};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use jiff::Timestamp;
 use raft_store::View;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
+
+use super::alert::Alert;
 
 /// A receiver's name follows. Like [`HEARTBEAT_KEY`], it is below the prefix that a key rotation encrypts again.
 pub const RECEIVER_PREFIX: &str = "s/notifications/receivers/";
 pub const HEARTBEAT_KEY: &str = "s/notifications/heartbeat";
 pub const MAX_RECEIVERS: usize = 10;
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Receiver {
     pub name: String,
     /// Names its queue. It is random, so that a later receiver of the same name does not inherit that.
@@ -23,9 +27,29 @@ pub struct Receiver {
     /// The scheme, host and port of its URL.
     pub origin: String,
     pub sealed: String,
+    /// `None` if it was added before 0.4.0. It then gets only the basic alerts, without their newer fields.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub filter: Option<AlertFilter>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub silenced_until: Option<Timestamp>,
 }
 
 impl Receiver {
+    /// The alert as this receiver gets it, if it does.
+    pub fn select(&self, alert: &Alert) -> Option<Alert> {
+        let Some(AlertFilter { namespaces, severity }) = &self.filter else {
+            return alert.id.name.is_basic().then(|| Alert {
+                severity: None,
+                namespace: None,
+                ..alert.clone()
+            });
+        };
+
+        let is_in_scope =
+            namespaces.is_empty() || alert.namespace.as_ref().is_some_and(|own| namespaces.contains(own));
+        (is_in_scope && alert.severity >= Some(*severity)).then(|| alert.clone())
+    }
+
     pub fn key(name: &str) -> String {
         format!("{RECEIVER_PREFIX}{name}")
     }
@@ -85,8 +109,8 @@ mod tests {
 
         let origin = String::new();
         let heartbeat = Heartbeat { every_seconds: 1, origin: origin.clone(), sealed: sealed.clone() };
-        let format = NotificationFormat::Json;
-        let receiver = Receiver { name: "chat".into(), id: "1".into(), format, origin, sealed };
+        let receiver =
+            Receiver { name: "chat".into(), id: "1".into(), origin, sealed, ..Receiver::default() };
         let view = agent_cluster::testing::view(&[
             (key, json!(receiver).to_string().into()),
             (HEARTBEAT_KEY.into(), json!(heartbeat).to_string().into()),

@@ -1,10 +1,9 @@
 //! The fuzz target for what a node's kernel and tools print: DRBD's status, socket tables and `iptables-save`. Each
 //! parser gets every input.
 
+use agent_operations::problems::listeners;
 use agent_storage::replication::status;
 use control::replication::Link;
-
-use crate::server::skein_api::diagnosis::listeners;
 
 const DRBD_STATUS: &str = "\
 exists resource name:v role:Primary suspended:no

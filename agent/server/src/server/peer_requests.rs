@@ -228,7 +228,7 @@ async fn handle(
             skein_api::containers::local_usage(&peers.runtime, &uid, &container).await
         }
         Request::Listeners { uids } => {
-            Response::Listeners(skein_api::diagnosis::listeners::read_local(&peers.runtime, uids).await)
+            Response::Listeners(agent_operations::problems::listeners::read_local(&peers.runtime, uids).await)
         }
         Request::Report(path) => peers.monitor.handle(&path).await,
         Request::NodeUsage => Response::Usage(skein_api::machine_usage::local_usage()),

@@ -246,11 +246,15 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         // The handlers of these read further objects only if the caller may.
         Endpoint::AllProblems => core("list", "pods", "", ""),
         Endpoint::Problems(namespace) => core("list", "pods", namespace, ""),
-        Endpoint::DiagnoseNode(name) => core("get", "nodes", "", name),
-        // The handler refuses an unknown resource.
+        Endpoint::DiagnoseClusterWide(api::skein_v1::CLUSTER_RESOURCE, _) => skein("get", "cluster/status"),
+        // The handler refuses an unknown resource, and one of the other scope.
+        Endpoint::DiagnoseClusterWide(resource, name) => {
+            let (group, plural) = api::skein_v1::split_diagnosed_resource(resource);
+            Attributes::resource("get", group, plural).named("", name)
+        }
         Endpoint::Diagnose(namespace, resource, name) => {
-            let kind = api::skein_v1::diagnosed_kind(resource).unwrap_or(api::typed::Pod::KIND);
-            Attributes::kind("get", kind).named(namespace, name)
+            let (group, plural) = api::skein_v1::split_diagnosed_resource(resource);
+            Attributes::resource("get", group, plural).named(namespace, name)
         }
         Endpoint::DiagnoseConnection(namespace, pod) => core("get", "pods", namespace, pod),
 
@@ -259,6 +263,8 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         Endpoint::SetReceiver(_)
         | Endpoint::RemoveReceiver(_)
         | Endpoint::TestReceiver(_)
+        | Endpoint::FilterReceiver(_)
+        | Endpoint::SilenceReceiver(_)
         | Endpoint::SetHeartbeat
         | Endpoint::DisableHeartbeat
         | Endpoint::TestHeartbeat => Attributes::everything(),

@@ -7,7 +7,7 @@ pub mod backups;
 pub(crate) mod build;
 pub(crate) mod containers;
 mod credentials;
-pub(crate) mod diagnosis;
+mod diagnosis;
 mod docker;
 mod drills;
 mod encryption;
@@ -37,6 +37,7 @@ use agent_objects::objects::container_requests::Action;
 use agent_objects::objects::no_leader;
 use agent_operations::doctor;
 use agent_operations::monitor::{failover, history};
+use agent_operations::problems::Audience;
 use api::errors::ApiError;
 use api::skein_v1::{Endpoint, EvictionResumed, JoinToken, RegistryInfo};
 use http_body_util::BodyExt;
@@ -133,13 +134,7 @@ async fn dispatch(
         Endpoint::Failover => {
             http::reply(200, &failover::check(&server.images, &query.all("node").collect()).await?)
         }
-        Endpoint::Doctor => {
-            let has_joined = query.is_true("joined");
-            let findings =
-                doctor::check_cluster(cluster, &server.images, &server.fabric, &server.lifecycle, has_joined)
-                    .await;
-            http::reply(200, &findings)
-        }
+        Endpoint::Doctor => check_cluster(server, caller, query.is_true("joined")).await,
         Endpoint::CheckNetwork => network::check(cluster, &server.fabric).await,
         Endpoint::Subnets => network::subnets(),
         Endpoint::CreateJoinToken => create_join_token(cluster, query.is_true("noVoter")).await,
@@ -174,14 +169,16 @@ async fn dispatch(
         }
         Endpoint::Locate(address) => nodes::locate(cluster, address).await,
 
-        Endpoint::AllProblems => diagnosis::problems(access, caller, None).await,
-        Endpoint::Problems(namespace) => diagnosis::problems(access, caller, Some(namespace)).await,
-        Endpoint::DiagnoseNode(name) => diagnosis::node(access, caller, name).await,
+        Endpoint::AllProblems => diagnosis::problems(server, caller, None).await,
+        Endpoint::Problems(namespace) => diagnosis::problems(server, caller, Some(namespace)).await,
+        Endpoint::DiagnoseClusterWide(resource, name) => {
+            diagnosis::object(server, caller, "", resource, name, &query).await
+        }
         Endpoint::Diagnose(namespace, resource, name) => {
-            diagnosis::object(access, caller, namespace, resource, name).await
+            diagnosis::object(server, caller, namespace, resource, name, &query).await
         }
         Endpoint::DiagnoseConnection(namespace, pod) => {
-            diagnosis::connection(access, caller, namespace, pod, &query).await
+            diagnosis::connection(server, caller, namespace, pod, &query).await
         }
 
         Endpoint::Notifications => notifications::status(&server.keyring).await,
@@ -190,6 +187,12 @@ async fn dispatch(
         }
         Endpoint::RemoveReceiver(name) => notifications::remove_receiver(&server.keyring, name).await,
         Endpoint::TestReceiver(name) => notifications::test_receiver(&server.keyring, name).await,
+        Endpoint::FilterReceiver(name) => {
+            notifications::filter_receiver(&server.keyring, name, read_json(request).await?).await
+        }
+        Endpoint::SilenceReceiver(name) => {
+            notifications::silence_receiver(&server.keyring, name, read_json(request).await?).await
+        }
         Endpoint::SetHeartbeat => {
             notifications::set_heartbeat(&server.keyring, read_json(request).await?).await
         }
@@ -398,6 +401,23 @@ async fn dispatch(
 async fn read_json<T: DeserializeOwned>(request: Request<Incoming>) -> Result<T, ApiError> {
     let body = http::body(request).await?;
     serde_json::from_slice(&body).map_err(|error| ApiError::BadRequest(error.to_string()))
+}
+
+/// The findings of `doctor`. This node's end with the problems that the caller may see.
+async fn check_cluster(server: &ApiServer, caller: &Arc<Caller>, has_joined: bool) -> Reply {
+    let ApiServer { cluster, images, fabric, lifecycle, inspector, .. } = server;
+    let mut nodes = doctor::check_cluster(cluster, images, fabric, lifecycle, has_joined).await;
+
+    // Without a leader, `doctor` has a fault for that, and the list is outdated.
+    if !has_joined
+        && cluster.store.leader().is_some()
+        && let Some((_, findings)) = nodes.iter_mut().find(|(name, _)| name == cluster.name())
+        && let Ok(list) = inspector.problems(Audience::Caller(caller.clone()), None).await
+    {
+        findings.extend(doctor::problem_notes(&list));
+    }
+
+    http::reply(200, &nodes)
 }
 
 async fn create_join_token(cluster: &Cluster, no_voter: bool) -> Reply {

@@ -51,7 +51,10 @@ pub const LAYERS: &[(&str, &[&str])] = &[
     ("agent/disks", &["volumes", "images", "disks"]),
     ("agent/pods", &["pods", "builds"]),
     ("agent/storage", &["volume_moves", "replication", "backups", "fuzzing"]),
-    ("agent/operations", &["controllers", "node", "notifications", "doctor", "monitor", "drills"]),
+    (
+        "agent/operations",
+        &["controllers", "node", "problems", "notifications", "doctor", "monitor", "drills"],
+    ),
     ("agent/server", &["docker", "server", "fuzzing"]),
     ("agent", &["start"]),
 ];

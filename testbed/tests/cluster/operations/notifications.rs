@@ -2,6 +2,8 @@
 
 mod receiver;
 
+use std::time::Duration;
+
 use agent_cluster::identity::pki;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -18,6 +20,9 @@ use receiver::{Behavior, Receiver};
 
 /// Part of every URL and token.
 const SECRET: &str = "hunter2";
+/// A crash must last a minute, and another leader starts to count anew.
+const CRASH_TIMEOUT: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 struct Fixture {
     world: World,
@@ -99,8 +104,10 @@ fn problems_are_resolved_and_heartbeats_need_a_quorum() {
 
     run_in_order(cases![
         unfit_node_is_reported_and_resolved(fixture),
+        receivers_can_be_filtered_and_silenced(fixture),
         rollback_is_resolved_by_the_next_rollout(fixture),
         receivers_survive_a_key_rotation(fixture),
+        crash_is_reported_without_its_log(fixture),
         heartbeat_stops_without_a_quorum(fixture),
     ]);
 }
@@ -244,6 +251,43 @@ fn unfit_node_is_reported_and_resolved(fixture: &Fixture) {
     fixture.until_told(json, &format!("resolved {alert}"));
 }
 
+/// Also starts the crash loop, whose alert takes a minute.
+fn receivers_can_be_filtered_and_silenced(Fixture { world, text, .. }: &Fixture) {
+    for (name, flags) in [("shop", "--namespaces shop --severity critical"), ("quiet", "")] {
+        expect_success(world, 0, &format!("skein notifications add {name} {}/{name}/ {flags}", text.url));
+    }
+    expect_exit(world, 0, "skein notifications silence quiet 1h", 0, "is silenced until");
+    expect_exit(world, 0, "skein notifications silence quiet 31d", 1, "at most 30d");
+    expect_exit(world, 0, "skein notifications ls", 0, "critical in shop");
+
+    let mut crashing = web_deployment("crash", 1);
+    crashing["metadata"]["namespace"] = json!("shop");
+    crashing["spec"]["template"]["spec"]["containers"][0]["command"] =
+        json!(["sh", "-c", "echo $((6*7))-secrets; exit 1"]);
+    world.create_namespace("shop");
+    world.apply(0, &crashing);
+}
+
+fn crash_is_reported_without_its_log(fixture: &Fixture) {
+    let Fixture { world, json, text, .. } = fixture;
+    let has_crash =
+        |path| text.requests(path).iter().any(|request| request.body.contains("deployment/shop/crash"));
+
+    let has_arrived =
+        testbed::clock::poll(CRASH_TIMEOUT, POLL_INTERVAL, || has_crash("/shop/").then_some(()));
+    assert!(has_arrived.is_some(), "{}", sh(world, 0, "skein notifications ls"));
+    fixture.until_told(json, "firing WorkloadUnhealthy deployment/shop/crash ContainerFails");
+
+    assert_eq!(text.requests("/shop/").len(), 1, "the rollout in another namespace is filtered out");
+    assert!(text.requests("/").iter().all(|request| !request.body.contains("42-secrets")));
+    expect_exit(world, 0, "skein doctor | grep problem", 0, "deployment/shop/crash is ");
+
+    assert!(text.requests("/quiet/").is_empty());
+    expect_exit(world, 0, "skein notifications silence quiet off", 0, "is not silenced");
+    world.until("the silence has ended", || has_crash("/quiet/"));
+    sh(world, 0, "skein delete -n shop deployment crash");
+}
+
 fn rollback_is_resolved_by_the_next_rollout(fixture: &Fixture) {
     let Fixture { world, json, .. } = fixture;
     let alert = "RolloutFailed deployment/default/web RolledBack";
@@ -296,4 +340,5 @@ fn heartbeat_stops_without_a_quorum(fixture: &Fixture) {
     fixture.until_told(json, &format!("firing {alert}"));
     world.host(others[1]).start_agent().unwrap();
     fixture.until_told(json, &format!("resolved {alert}"));
+    fixture.until_told(json, "resolved WorkloadUnhealthy deployment/shop/crash ContainerFails");
 }

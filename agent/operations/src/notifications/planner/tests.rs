@@ -1,10 +1,13 @@
 //! Runs the planner on a store, with scripted problems, receivers and leader changes.
 
 use agent_cluster::testing::Bed;
-use api::skein_v1::NotificationFormat;
+use api::skein_v1::{AlertFilter, Severity};
 
 use super::*;
 use crate::notifications::alert::AlertName;
+use crate::notifications::confirmation::{PATIENCE_MS, RECOVERY_MS, WINDOW_MS};
+
+const REFUSAL: &str = "400";
 
 struct Fixture {
     bed: Bed,
@@ -29,21 +32,49 @@ impl Fixture {
     }
 
     fn add_receiver(&mut self, name: &str) {
-        let receiver = Receiver {
-            name: name.into(),
-            id: name.into(),
-            format: NotificationFormat::Json,
-            origin: String::new(),
-            sealed: String::new(),
-        };
+        self.set_receiver(name, |_| {});
+    }
+
+    fn set_receiver(&mut self, name: &str, change: impl FnOnce(&mut Receiver)) {
+        let filter = Some(AlertFilter::default());
+        let mut receiver = Receiver { name: name.into(), id: name.into(), filter, ..Receiver::default() };
+        change(&mut receiver);
+
         self.bed
             .commit(TransactionBuilder::new().put(&Receiver::key(name), json!(receiver).to_string()).build());
     }
 
     fn observe(&mut self, name: AlertName, subject: &str, reason: &str, kind: fn(Alert) -> Observation) {
         let id = AlertId { name, subject: subject.into() };
-        let alert = Alert { id: id.clone(), reason: reason.into(), summary: String::new() };
+        let alert = Alert::new(id.clone(), reason, "").with_severity(Severity::Critical);
         self.observations.insert(id, kind(alert));
+    }
+
+    fn break_workload(&mut self, reason: &str, severity: Severity, dead_node: Option<&str>) {
+        let id = AlertId { name: AlertName::WorkloadUnhealthy, subject: "web".into() };
+        let alert = Alert::new(id.clone(), reason, "").with_severity(severity).in_namespace("shop");
+        let explained_by = dead_node.map(|node| AlertId { name: AlertName::NodeDown, subject: node.into() });
+
+        self.observations.insert(id, Observation::Unsteady { alert, explained_by });
+    }
+
+    /// Lets time pass in steps, and accepts what is sent. Each as `RECEIVER STATUS SUBJECT REASON`.
+    fn changes_within(&mut self, duration_ms: u64) -> Vec<String> {
+        let mut changes = Vec::new();
+        for _ in 0..duration_ms / 5_000 {
+            for delivery in self.run_after(5_000) {
+                self.finish(&delivery, None);
+                for Change { status, alert, .. } in &delivery.message.alerts {
+                    changes.push(format!(
+                        "{} {status:?} {} {}",
+                        delivery.receiver.name, alert.id.subject, alert.reason
+                    ));
+                }
+            }
+        }
+
+        changes.sort();
+        changes
     }
 
     fn kill(&mut self, node: &str) {
@@ -87,6 +118,7 @@ impl Fixture {
             receiver_id: delivery.receiver.id.clone(),
             key: delivery.key.clone(),
             error: error.map(String::from),
+            is_refusal: error == Some(REFUSAL),
         };
         self.planner.record(outcome, self.now_ms);
     }
@@ -311,4 +343,123 @@ fn new_receiver_hears_of_present_problems_and_leaves_nothing_behind() {
 
     assert!(fixture.accept_all().is_empty());
     assert_eq!(fixture.stored_keys(), 1, "the other receiver's alert");
+}
+
+#[test]
+fn crash_loop_is_one_problem_and_a_short_fault_is_none() {
+    let mut fixture = Fixture::new(&["a"]);
+
+    fixture.break_workload("ContainerFails", Severity::Critical, None);
+    let mut changes = fixture.changes_within(WINDOW_MS / 2);
+    fixture.observations.clear();
+    changes.extend(fixture.changes_within(2 * WINDOW_MS));
+    assert_eq!(changes, [""; 0]);
+
+    for _ in 0..20 {
+        fixture.break_workload("ReadinessProbeFails", Severity::Warning, None);
+        changes.extend(fixture.changes_within(5_000));
+        fixture.break_workload("ContainerFails", Severity::Critical, None);
+        changes.extend(fixture.changes_within(10_000));
+        fixture.observations.clear();
+        changes.extend(fixture.changes_within(RECOVERY_MS / 2));
+    }
+    assert_eq!(changes, ["a Firing web ContainerFails"]);
+    assert_eq!(fixture.changes_within(WINDOW_MS), ["a Resolved web ContainerFails"]);
+}
+
+#[test]
+fn effects_of_a_dead_node_go_only_to_receivers_that_do_not_hear_of_it() {
+    let mut fixture = Fixture::new(&["all"]);
+    for name in ["shop", "other"] {
+        let filter = AlertFilter { namespaces: vec![name.into()], ..AlertFilter::default() };
+        fixture.set_receiver(name, |receiver| receiver.filter = Some(filter));
+    }
+
+    fixture.kill("host2");
+    fixture.break_workload("NodeDown", Severity::Critical, Some("host2"));
+    assert_eq!(fixture.changes_within(5 * WINDOW_MS), ["all Firing host2 Dead", "shop Firing web NodeDown"]);
+
+    // The node returns, and the workload needs a moment.
+    fixture.observations.clear();
+    fixture.break_workload("ReadinessProbeFails", Severity::Critical, None);
+    assert_eq!(fixture.changes_within(WINDOW_MS / 2), ["all Resolved host2 Dead"]);
+
+    fixture.observations.clear();
+    assert_eq!(fixture.changes_within(2 * WINDOW_MS), ["shop Resolved web NodeDown"]);
+}
+
+#[test]
+fn problem_that_becomes_critical_is_announced_again() {
+    let mut fixture = Fixture::new(&["all"]);
+    let filter = AlertFilter { severity: Severity::Critical, ..AlertFilter::default() };
+    fixture.set_receiver("pager", |receiver| receiver.filter = Some(filter));
+
+    for (severity, expected) in [
+        (Severity::Warning, &["all Firing web Crash"][..]),
+        (Severity::Critical, &["all Firing web Crash", "pager Firing web Crash"]),
+        (Severity::Warning, &[]),
+    ] {
+        fixture.break_workload("Crash", severity, None);
+        assert_eq!(fixture.changes_within(3 * WINDOW_MS), expected);
+    }
+}
+
+#[test]
+fn earlier_receiver_gets_the_same_alerts_and_fields_as_before() {
+    let mut fixture = Fixture::new(&[]);
+    let stored = r#"{"name":"old","id":"old","format":"json","origin":"","sealed":""}"#;
+    fixture.bed.commit(TransactionBuilder::new().put(&Receiver::key("old"), stored).build());
+
+    fixture.kill("host2");
+    fixture.break_workload("Crash", Severity::Critical, None);
+    let delivery = fixture.run_group().remove(0);
+    let fields: Vec<String> =
+        json!(delivery.message.alerts[0]).as_object().unwrap().keys().cloned().collect();
+
+    assert_eq!(fields.len(), 6, "{fields:?}");
+    fixture.finish(&delivery, None);
+    assert_eq!(fixture.changes_within(3 * WINDOW_MS), [""; 0]);
+}
+
+#[test]
+fn newer_alerts_wait_for_the_upgrade() {
+    let mut fixture = Fixture { bed: Bed::at_version(features::NOTIFICATIONS, &[]), ..Fixture::new(&[]) };
+    fixture.add_receiver("a");
+
+    fixture.kill("host2");
+    fixture.break_workload("Crash", Severity::Critical, None);
+    assert_eq!(fixture.changes_within(3 * WINDOW_MS), ["a Firing host2 Dead"]);
+}
+
+#[test]
+fn silenced_receiver_later_hears_only_of_what_remains() {
+    let mut fixture = Fixture::new(&[]);
+    fixture.set_receiver("a", |receiver| receiver.silenced_until = Some(Timestamp::constant(120, 0)));
+
+    fixture.kill("host2");
+    assert_eq!(fixture.changes_within(50_000), [""; 0]);
+    fixture.observations.clear();
+    fixture.kill("host3");
+    assert_eq!(fixture.changes_within(50_000), [""; 0]);
+
+    assert_eq!(fixture.plan().wake_ms, Some(120_000));
+    assert_eq!(fixture.changes_within(50_000), ["a Firing host3 Dead"]);
+}
+
+#[test]
+fn refused_message_is_shortened_and_blocks_no_later_one() {
+    let mut fixture = Fixture::new(&["a"]);
+    fixture.kill("host2");
+
+    let mut delivery = fixture.run_group().remove(0);
+    fixture.kill("host3");
+    for _ in 0..MAX_REFUSALS {
+        assert_eq!(delivery.message.alerts[0].alert.id.subject, "host2");
+        fixture.finish(&delivery, Some(REFUSAL));
+        delivery = fixture.run_after(MAX_RETRY_MS).remove(0);
+    }
+
+    assert_eq!(delivery.message.alerts[0].alert.id.name, AlertName::MessageRefused);
+    fixture.finish(&delivery, None);
+    assert_eq!(fixture.changes_within(WINDOW_MS), ["a Firing host3 Dead"]);
 }

@@ -7,6 +7,7 @@ use agent_cluster::mesh::wire::{self, ExecFrame, LogRequest, LogSelection, Respo
 use agent_objects::objects::Freshness;
 use api::containers;
 use api::errors::ApiError;
+use api::skein_v1::LogExcerpt;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Request;
@@ -20,7 +21,7 @@ use tokio::sync::mpsc;
 
 use super::client::{Client, Negotiated};
 use super::sessions::{self, Session};
-use super::{ContainerLocation, choose_container, locate_pod_at, node_of, read_acceptance};
+use super::{ContainerLocation, choose_container, locate_container, locate_pod_at, node_of, read_acceptance};
 use crate::server::http::{self, HttpResponse, Reply};
 use crate::server::path::{Query, Resource};
 use crate::server::pod_streams::PodAccess;
@@ -28,6 +29,7 @@ use crate::server::{limits, local_pods};
 
 /// Chunks that wait for a slow client.
 const QUEUED_CHUNKS: usize = 4;
+const MAX_EXCERPT_BYTES: usize = 64 << 10;
 
 /// Whether a log is that of an existing pod or of a deleted one.
 pub enum Source {
@@ -62,6 +64,23 @@ pub async fn log(access: &PodAccess, resource: &Resource, request: Request<Incom
         Some(negotiated) => negotiated.upgrade(request, |client| send_messages(response, client)),
         None => response,
     })
+}
+
+/// The end of the log that an excerpt names, for a caller who has been authorized.
+pub(crate) async fn last_lines(
+    access: &PodAccess,
+    share: Share,
+    excerpt: &LogExcerpt,
+    count: u64,
+) -> Option<String> {
+    let LogExcerpt { namespace, pod, container, previous, .. } = excerpt;
+    let location = locate_container(&access.objects, namespace, pod, Some(container)).await.ok()?;
+
+    let query = format!("tailLines={count}&previous={previous}&limitBytes={MAX_EXCERPT_BYTES}");
+    let response = stream(access, share, location, Source::Live, &Query::parse(Some(&query))).await.ok()?;
+    let bytes = response.into_body().collect().await.ok()?.to_bytes();
+
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Sends a log as binary WebSocket messages, until it ends or the client disconnects.

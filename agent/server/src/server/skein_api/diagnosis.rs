@@ -1,76 +1,76 @@
-//! Serves the results of the `diagnosis` core, from this node's state and with the caller's rights.
-//!
-//! The core does no I/O. A first pass therefore notes the pods whose listening ports it wants, and if there are any, a
-//! second pass runs once their nodes have answered.
-
-pub(crate) mod listeners;
-mod source;
+//! Serves the list of problems and the diagnoses of `agent_operations::problems`, with the caller's rights.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use agent_cluster::clock;
-use agent_objects::access::Caller;
-use agent_objects::objects::no_leader;
+use agent_objects::access::{Attributes, Caller};
+use agent_operations::problems::{Audience, Reuse};
 use api::Kind;
 use api::errors::ApiError;
-use api::skein_v1::{Diagnosis, Problems, diagnosed_kind};
-use api::typed::{Node, Pod};
+use api::kinds::Registry;
+use api::skein_v1::{
+    CLUSTER_RESOURCE, ClusterPart, Diagnosis, LogExcerpt, RootCause, split_diagnosed_resource,
+};
+use api::typed::Pod;
 use diagnosis::{Destination, Source};
+use futures_util::future::join_all;
 use jiff::Timestamp;
-use raft_store::View;
-use tokio::sync::Semaphore;
 
+use crate::server::ApiServer;
 use crate::server::http::{self, Reply};
 use crate::server::path::Query;
-use crate::server::pod_streams::PodAccess;
-use listeners::Listeners;
-use source::StoreSource;
+use crate::server::pod_streams::logs;
 
-/// Limits the cores that diagnoses can take from the API and the controllers.
-static PASS_SLOTS: Semaphore = Semaphore::const_new(2);
+const LOG_LINES: u64 = 10;
+const MAX_LINE_CHARACTERS: usize = 300;
+/// The node of a failing pod may be down.
+const LOG_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub async fn problems(access: &PodAccess, caller: &Arc<Caller>, namespace: Option<&str>) -> Reply {
-    let namespace = namespace.map(String::from);
-    let core = move |source: &dyn Source, now| diagnosis::problems(source, now, namespace.as_deref());
-
-    // Consoles poll this list, so they share recent answers of the nodes.
-    let (problems, is_stale) = run(access, caller, listeners::recent(), core).await?;
-    http::reply(200, &Problems { is_stale, ..problems })
+pub async fn problems(server: &ApiServer, caller: &Arc<Caller>, namespace: Option<&str>) -> Reply {
+    http::reply(200, &server.inspector.problems(Audience::Caller(caller.clone()), namespace).await?)
 }
 
+/// `namespace` is empty for a cluster-wide kind.
 pub async fn object(
-    access: &PodAccess,
+    server: &ApiServer,
     caller: &Arc<Caller>,
     namespace: &str,
     resource: &str,
     name: &str,
+    query: &Query,
 ) -> Reply {
-    let kind = diagnosed_kind(resource)
-        .ok_or_else(|| ApiError::BadRequest(format!("the resource \"{resource}\" cannot be diagnosed")))?;
-    of_object(access, caller, kind, namespace, name).await
-}
+    if (namespace, resource) == ("", CLUSTER_RESOURCE) {
+        return cluster_part(server, caller, name).await;
+    }
 
-pub async fn node(access: &PodAccess, caller: &Arc<Caller>, name: &str) -> Reply {
-    of_object(access, caller, Node::KIND, "", name).await
-}
+    let kind = resolve(server, resource).filter(|kind| kind.namespaced != namespace.is_empty());
+    let kind =
+        kind.ok_or_else(|| ApiError::BadRequest(format!("the resource \"{resource}\" cannot be diagnosed")))?;
 
-async fn of_object(
-    access: &PodAccess,
-    caller: &Arc<Caller>,
-    kind: &'static Kind,
-    namespace: &str,
-    name: &str,
-) -> Reply {
     let namespace = namespace.to_string();
     let object_name = name.to_string();
     let core =
         move |source: &dyn Source, now| diagnosis::of_object(source, now, kind, &namespace, &object_name);
 
-    respond(run(access, caller, Listeners::new(), core).await?, kind, name)
+    let result = run(server, caller, query, core).await?;
+    http::reply(200, &result.ok_or_else(|| not_found(&kind.resource(), name))?)
+}
+
+async fn cluster_part(server: &ApiServer, caller: &Arc<Caller>, name: &str) -> Reply {
+    let Some(part) = ClusterPart::from_name(name) else {
+        let names = ClusterPart::ALL.map(ClusterPart::name).join(", ");
+        return Err(ApiError::BadRequest(format!(
+            "the cluster has no part \"{name}\": choose one of {names}"
+        )));
+    };
+
+    let core = move |source: &dyn Source, now| diagnosis::of_cluster(source, now, part);
+    let result = run(server, caller, &Query::parse(None), core).await?;
+    http::reply(200, &result.ok_or_else(|| not_found(CLUSTER_RESOURCE, name))?)
 }
 
 pub async fn connection(
-    access: &PodAccess,
+    server: &ApiServer,
     caller: &Arc<Caller>,
     namespace: &str,
     pod: &str,
@@ -92,52 +92,60 @@ pub async fn connection(
         diagnosis::of_connection(source, now, &namespace, &pod_name, &destination)
     };
 
-    respond(run(access, caller, Listeners::new(), core).await?, Pod::KIND, pod)
+    let result = run(server, caller, query, core).await?;
+    http::reply(200, &result.ok_or_else(|| not_found(&Pod::KIND.resource(), pod))?)
 }
 
-fn respond((result, is_stale): (Option<Diagnosis>, bool), kind: &Kind, name: &str) -> Reply {
-    let result = result.ok_or_else(|| ApiError::NotFound { resource: kind.resource(), name: name.into() })?;
-    http::reply(200, &Diagnosis { is_stale, ..result })
+fn not_found(resource: &str, name: &str) -> ApiError {
+    ApiError::NotFound { resource: resource.into(), name: name.into() }
 }
 
-/// Runs the core. Also returns whether the state may be outdated.
-async fn run<T: Send + 'static>(
-    access: &PodAccess,
+fn resolve(server: &ApiServer, resource: &str) -> Option<&'static Kind> {
+    let (group, plural) = split_diagnosed_resource(resource);
+    let custom_kind = || {
+        let definition = server.objects.catalog.get(&server.cluster.store.view(), group, plural)?;
+        definition.kinds.first().copied()
+    };
+
+    api::skein_v1::diagnosed_kind(resource)
+        .or_else(|| Registry::builtin().by_plural(group, plural))
+        .or_else(custom_kind)
+}
+
+async fn run(
+    server: &ApiServer,
     caller: &Arc<Caller>,
-    mut known: Listeners,
-    core: impl Fn(&dyn Source, Timestamp) -> T + Clone + Send + 'static,
-) -> Result<(T, bool), ApiError> {
-    let store = &access.cluster.store;
-    let current = if store.leader().is_some() { store.linearizable_view().await } else { None };
-    let is_stale = current.is_none();
-    let view = current.or_else(|| store.try_local_view()).ok_or_else(no_leader)?;
+    query: &Query,
+    core: impl Fn(&dyn Source, Timestamp) -> Option<Diagnosis> + Clone + Send + 'static,
+) -> Result<Option<Diagnosis>, ApiError> {
+    let inspection = server.inspector.run(Audience::Caller(caller.clone()), Reuse::Nothing, core).await?;
+    let Some(mut result) = inspection.result else { return Ok(None) };
+    result.is_stale = inspection.is_stale;
 
-    let (result, wanted) = pass(&view, caller, known.clone(), core.clone()).await?;
-    if wanted.is_empty() {
-        return Ok((result, is_stale));
+    let wants_logs = query.is_true("logs") && !result.is_stale;
+    let add_log = async |cause: &mut RootCause| {
+        if let Some(excerpt) = cause.log.take()
+            && wants_logs
+        {
+            cause.log = with_lines(server, caller, excerpt).await;
+        }
+    };
+    join_all(result.causes.iter_mut().map(add_log)).await;
+
+    Ok(Some(result))
+}
+
+/// `None` if the log is empty or cannot be read, or if the caller may not read it.
+async fn with_lines(server: &ApiServer, caller: &Caller, excerpt: LogExcerpt) -> Option<LogExcerpt> {
+    let permission = Attributes::resource("get", "", "pods/log").named(&excerpt.namespace, &excerpt.pod);
+    if !caller.may(&permission) {
+        return None;
     }
 
-    known.extend(listeners::fetch(access, &view, wanted).await);
-    let (result, _) = pass(&view, caller, known, core).await?;
-    Ok((result, is_stale))
-}
+    let reading = logs::last_lines(&server.access, caller.share.clone(), &excerpt, LOG_LINES);
+    let text = tokio::time::timeout(LOG_TIMEOUT, reading).await.ok()??;
+    let lines: Vec<String> =
+        text.lines().map(|line| line.chars().take(MAX_LINE_CHARACTERS).collect()).collect();
 
-async fn pass<T: Send + 'static>(
-    view: &View,
-    caller: &Arc<Caller>,
-    known: Listeners,
-    core: impl FnOnce(&dyn Source, Timestamp) -> T + Send + 'static,
-) -> Result<(T, listeners::Wanted), ApiError> {
-    let permit = PASS_SLOTS.acquire().await;
-    let view = view.clone();
-    let caller = caller.clone();
-
-    let work = clock::blocking(move || {
-        let _permit = permit;
-        let source = StoreSource::new(&view, &caller, known);
-        let result = core(&source, clock::agreed());
-
-        (result, source.into_wanted())
-    });
-    work.await.map_err(|error| ApiError::Internal(format!("the diagnosis failed: {error}")))
+    (!lines.is_empty()).then_some(LogExcerpt { lines, ..excerpt })
 }

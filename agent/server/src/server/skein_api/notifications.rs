@@ -2,21 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use agent_cluster::clock;
 use agent_cluster::keyring::KEYRING_KEY;
 use agent_cluster::keyring::data_keys::KeyAccess;
 use agent_cluster::store::TransactionBuilder;
 use agent_objects::objects::{no_leader, write_error};
-use agent_operations::notifications::alert::{Message, one_line};
+use agent_operations::notifications::alert::{Message, one_line, whole_seconds};
 use agent_operations::notifications::delivery::{self, Address, DeliveryError};
 use agent_operations::notifications::queue::Queue;
 use agent_operations::notifications::settings::{self, HEARTBEAT_KEY, Heartbeat, MAX_RECEIVERS, Receiver};
 use api::errors::ApiError;
 use api::names::{self, NameForm};
 use api::skein_v1::{
-    HeartbeatRequest, HeartbeatStatus, NotificationStatus, ReceiverRequest, ReceiverStatus, TestDelivery,
-    WebhookTarget,
+    AlertFilter, HeartbeatRequest, HeartbeatStatus, NotificationStatus, ReceiverRequest, ReceiverStatus,
+    SilenceRequest, TestDelivery, WebhookTarget,
 };
 use control::features;
 use raft_store::View;
@@ -25,13 +26,17 @@ use serde_json::json;
 use crate::server::http::{self, Reply};
 
 const HEARTBEAT_INTERVALS_S: RangeInclusive<u64> = 1..=86_400;
+/// A forgotten silence ends by itself.
+const MAX_SILENCE_S: u64 = 30 * 86_400;
+const MAX_FILTER_NAMESPACES: usize = 100;
+const FILTERS: &str = "filters and silences are";
 
 pub async fn status(keys: &KeyAccess) -> Reply {
     let view = current_view(keys).await?;
     let mut receivers = Vec::new();
     let mut alerts = BTreeMap::new();
 
-    for Receiver { name, id, format, origin, .. } in Receiver::all(&view) {
+    for Receiver { name, id, format, origin, filter, silenced_until, .. } in Receiver::all(&view) {
         let queue = Queue::of(&view, &id);
         let format = format.as_str().into();
         receivers.push(ReceiverStatus {
@@ -40,6 +45,8 @@ pub async fn status(keys: &KeyAccess) -> Reply {
             origin,
             pending: queue.pending(),
             failure: queue.failure(),
+            filter,
+            silenced_until: silenced_until.filter(|end| *end > clock::agreed()),
         });
         alerts.extend(queue.announced());
     }
@@ -48,7 +55,7 @@ pub async fn status(keys: &KeyAccess) -> Reply {
         .map(|Heartbeat { origin, every_seconds, .. }| HeartbeatStatus { origin, every_seconds });
     let problems = alerts.into_values().map(|alert| alert.summary).collect();
 
-    http::reply(200, &NotificationStatus { receivers, heartbeat, problems })
+    http::reply(200, &NotificationStatus { receivers, heartbeat, problems, supports_filters: true })
 }
 
 pub async fn set_receiver(keys: &KeyAccess, name: &str, request: ReceiverRequest) -> Reply {
@@ -57,9 +64,16 @@ pub async fn set_receiver(keys: &KeyAccess, name: &str, request: ReceiverRequest
         return Err(ApiError::BadRequest(format!("invalid name of the receiver: {problem}")));
     }
 
-    let view = upgraded_view(keys).await?;
-    let id = match Receiver::get(&view, name) {
-        Some(old) if request.replace => old.id,
+    let view = match &request.filter {
+        Some(filter) if *filter != AlertFilter::default() => {
+            check_filter(filter)?;
+            super::view_supporting(&keys.cluster, features::ALL_ALERTS, FILTERS).await?
+        }
+        _ => upgraded_view(keys).await?,
+    };
+
+    let old = match Receiver::get(&view, name) {
+        Some(old) if request.replace => old,
         Some(_) => {
             return Err(ApiError::BadRequest(format!(
                 "the receiver {name} exists: change it with --replace"
@@ -70,15 +84,62 @@ pub async fn set_receiver(keys: &KeyAccess, name: &str, request: ReceiverRequest
                 "there can be at most {MAX_RECEIVERS} receivers: remove one with 'skein notifications rm'"
             )));
         }
-        None => format!("{:016x}", clock::random_u64()),
+        None => Receiver {
+            name: name.into(),
+            id: format!("{:016x}", clock::random_u64()),
+            filter: Some(AlertFilter::default()),
+            ..Receiver::default()
+        },
     };
 
     let key = Receiver::key(name);
     let origin = origin_of(&request.target)?;
     let sealed = seal(keys, &key, &request.target).await?;
-    let receiver = Receiver { name: name.into(), id, format: request.format, origin, sealed };
+    let filter = request.filter.or(old.filter);
+    let receiver = Receiver { format: request.format, origin, sealed, filter, ..old };
 
     commit(keys, put_sealed(&view, &key, json!(receiver).to_string())).await
+}
+
+pub async fn filter_receiver(keys: &KeyAccess, name: &str, filter: AlertFilter) -> Reply {
+    check_filter(&filter)?;
+    change_receiver(keys, name, |receiver| receiver.filter = Some(filter)).await
+}
+
+pub async fn silence_receiver(
+    keys: &KeyAccess,
+    name: &str,
+    SilenceRequest { seconds }: SilenceRequest,
+) -> Reply {
+    if seconds > MAX_SILENCE_S {
+        return Err(ApiError::BadRequest(
+            "a silence can last at most 30d: remove the receiver instead".into(),
+        ));
+    }
+
+    let end = (seconds > 0).then(|| whole_seconds(clock::agreed() + Duration::from_secs(seconds)));
+    change_receiver(keys, name, |receiver| receiver.silenced_until = end).await
+}
+
+fn check_filter(filter: &AlertFilter) -> Result<(), ApiError> {
+    if filter.namespaces.len() > MAX_FILTER_NAMESPACES {
+        return Err(ApiError::BadRequest(format!(
+            "a filter can name at most {MAX_FILTER_NAMESPACES} namespaces"
+        )));
+    }
+
+    match filter.namespaces.iter().find_map(|namespace| names::problem(NameForm::Label, namespace)) {
+        Some(problem) => Err(ApiError::BadRequest(format!("invalid name of a namespace: {problem}"))),
+        None => Ok(()),
+    }
+}
+
+async fn change_receiver(keys: &KeyAccess, name: &str, change: impl FnOnce(&mut Receiver)) -> Reply {
+    let view = super::view_supporting(&keys.cluster, features::ALL_ALERTS, FILTERS).await?;
+    let mut receiver = Receiver::get(&view, name).ok_or_else(|| unknown_receiver(name))?;
+    change(&mut receiver);
+
+    commit(keys, put_sealed(&view, &Receiver::key(name), json!(receiver).to_string())).await
 }
 
 /// The leader deletes its queue.
@@ -136,7 +197,11 @@ async fn upgraded_view(keys: &KeyAccess) -> Result<View, ApiError> {
 
 async fn find_receiver(keys: &KeyAccess, name: &str) -> Result<Receiver, ApiError> {
     let receiver = Receiver::get(&current_view(keys).await?, name);
-    receiver.ok_or_else(|| ApiError::NotFound { resource: "receivers".into(), name: name.into() })
+    receiver.ok_or_else(|| unknown_receiver(name))
+}
+
+fn unknown_receiver(name: &str) -> ApiError {
+    ApiError::NotFound { resource: "receivers".into(), name: name.into() }
 }
 
 fn origin_of(target: &WebhookTarget) -> Result<String, ApiError> {

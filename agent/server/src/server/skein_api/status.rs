@@ -1,19 +1,17 @@
 //! `GET /skein/v1/cluster`: the cluster as this node sees it. Reads only local state, so it works without a quorum.
 
-use std::collections::BTreeSet;
-
 use agent_cluster::cluster::Cluster;
 use agent_cluster::identity::pki;
 use agent_cluster::identity::roster::{Member, read_members};
 use agent_cluster::keyring::{Ring, keeper, rotation};
-use agent_cluster::store::own_disk::OwnDiskFault;
 use agent_cluster::store::{full_disks, read_json, read_object};
 use agent_disks::images::copies::report;
 use agent_members::members::lifecycle::Lifecycle;
-use agent_members::members::{eviction_pause, removal, versions, voters};
-use agent_members::recovery::{self, survey};
+use agent_members::members::{eviction_pause, versions, voters};
+use agent_members::recovery;
 use agent_objects::access::credentials::expiry;
 use agent_objects::objects::replicated;
+use agent_operations::problems::quorum_advice;
 use api::errors::ApiError;
 use api::keys;
 use api::skein_v1::{
@@ -86,26 +84,6 @@ pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         }
     });
 
-    // Choose the advice, from the most specific problem to the most general.
-    let alive_nodes = roster.iter().filter(|member| state_of(member) == MemberState::Alive);
-    let alive_nodes: BTreeSet<_> = alive_nodes.map(Member::node_id).collect();
-
-    let is_listed = |id| roster.iter().any(|member| member.node_id() == id);
-    let voters = view.members().voters.iter().chain(&view.members().voters_outgoing).copied();
-    let lost_voters = voters.filter(|id| suspects.contains(id) || !is_listed(*id)).collect();
-    let advice = match replica.leader {
-        None if lifecycle.is_removed() => Some(removal::ADVICE.to_string()),
-        None if cluster.mesh.is_key_refused() => Some(survey::REMOVED_ADVICE.to_string()),
-        None if let Some(advice) = cluster.outdated_members_advice() => Some(advice),
-        Some(_) if let Some(fault @ OwnDiskFault::Hangs) = cluster.store.own_disk_fault() => {
-            Some(fault.to_string())
-        }
-        leader => cluster
-            .store
-            .disk_full_error_without(&lost_voters)
-            .or_else(|| voters::advice::advice(&view, &alive_nodes, leader.is_some())),
-    };
-
     let now = agent_cluster::clock::agreed();
     let (applied_index, term) = view.applied();
     let voters_pinned = voters::pinned_count(&view);
@@ -138,7 +116,7 @@ pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         version: versions::status(&view),
         network: *cluster.network(),
         timeout_factor: agent_members::members::timeout_factor::read_factor(&view),
-        advice,
+        advice: quorum_advice(cluster, lifecycle, &view, replica.leader),
         images: report::image_health(&view, &suspects),
         keyring: keyring_status(&view, replica.leader, name_of),
         eviction_paused: eviction_pause::is_on(&view),

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
 use agent_cluster::clock;
+use agent_cluster::cluster::Cluster;
 use agent_cluster::mesh::wire::{Request, Response};
 use control::features;
 use futures_util::future::join_all;
@@ -19,16 +19,13 @@ use runtime::Runtime;
 use runtime::ids::PodUid;
 use runtime::state::ContainerStatus;
 
-use crate::server::pod_streams::PodAccess;
+use super::{CACHE_LIFETIME_MS, REQUEST_TIMEOUT};
 
 /// By the pod's UID. `None` if its node has not told.
 pub type Listeners = BTreeMap<String, Option<Vec<SocketAddr>>>;
 /// The UIDs of pods, by the name of their node.
 pub type Wanted = BTreeMap<String, BTreeSet<String>>;
 
-/// A node that is down must not delay its own diagnosis for long.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-const CACHE_LIFETIME_MS: u64 = 10_000;
 const MAX_SOCKETS_PER_TABLE: usize = 256;
 /// The state of a listening socket in `/proc/net/tcp`.
 const LISTEN: &str = "0A";
@@ -37,7 +34,7 @@ const LISTEN: &str = "0A";
 static CACHE: Mutex<Vec<(u64, Listeners)>> = Mutex::new(Vec::new());
 
 /// What the nodes have answered lately.
-pub fn recent() -> Listeners {
+pub(super) fn recent() -> Listeners {
     let now = clock::millis();
     let cache = CACHE.lock();
     let fresh = cache.iter().filter(|(time, _)| now.saturating_sub(*time) < CACHE_LIFETIME_MS);
@@ -46,10 +43,11 @@ pub fn recent() -> Listeners {
 }
 
 /// Asks all nodes at once. The result has an entry for each wanted pod.
-pub async fn fetch(access: &PodAccess, view: &View, wanted: Wanted) -> Listeners {
+pub(super) async fn fetch(cluster: &Cluster, runtime: &Runtime, view: &View, wanted: Wanted) -> Listeners {
     let mut listeners: Listeners = wanted.values().flatten().map(|uid| (uid.clone(), None)).collect();
 
-    let requests = wanted.into_iter().map(|(node, uids)| of_node(access, view, node, Vec::from_iter(uids)));
+    let requests =
+        wanted.into_iter().map(|(node, uids)| of_node(cluster, runtime, view, node, Vec::from_iter(uids)));
     for (uid, addresses) in join_all(requests).await.into_iter().flatten() {
         if let Some(entry) = listeners.get_mut(&uid) {
             *entry = Some(addresses);
@@ -65,14 +63,14 @@ pub async fn fetch(access: &PodAccess, view: &View, wanted: Wanted) -> Listeners
 }
 
 async fn of_node(
-    access: &PodAccess,
+    cluster: &Cluster,
+    runtime: &Runtime,
     view: &View,
     node: String,
     uids: Vec<String>,
 ) -> Vec<(String, Vec<SocketAddr>)> {
-    let cluster = &access.cluster;
     if node == cluster.name() {
-        return read_local(&access.runtime, uids).await;
+        return read_local(runtime, uids).await;
     }
 
     let Some(id) = cluster.roster.by_name(&node).map(|member| member.node_id()) else { return Vec::new() };

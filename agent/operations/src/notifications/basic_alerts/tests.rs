@@ -1,39 +1,35 @@
 //! Observes objects that the product's own functions and controllers have written.
 
-use agent_cluster::store::TransactionBuilder;
 use agent_cluster::testing::Bed;
-use agent_storage::backups::settings::DEFAULT_SCHEDULE;
 use api::replication::{PROVISIONER, ReplicaState};
-use api::skein_v1::BackupRun;
 use control::health::{set_condition, with_health, with_verdict};
+use jiff::Timestamp;
 use serde_json::json;
 
 use super::*;
 
-const DAY_S: i64 = 86_400;
-const START_S: i64 = 1_800_000_000;
+const SUBJECTS: [&str; 4] = ["node/a", "node/b", "persistentvolume/pv", "deployment/default/web"];
 
 struct Fixture {
     bed: Bed,
-    sources: Sources,
     now: Timestamp,
 }
 
 impl Fixture {
     fn new() -> Fixture {
-        Fixture { bed: Bed::new(&["a", "b"]), sources: Sources::new(), now: time(START_S) }
+        Fixture { bed: Bed::new(&["a", "b"]), now: Timestamp::constant(1_800_000_000, 0) }
     }
 
     /// The observations of one alert name: each reason, with `?` if it is tentative. Only `?` means undecided.
-    fn state(&mut self, name: AlertName) -> String {
+    fn state(&self, name: AlertName) -> String {
         let view = self.bed.view();
-        self.sources.advance_to(&view);
-
-        let observations = self.sources.observe(&view, self.now);
-        let matching = observations.into_iter().filter(|(id, _)| id.name == name);
+        let observations = SUBJECTS.iter().flat_map(|subject| observe(&view, subject, None));
+        let matching = observations.filter(|(id, _)| id.name == name);
         let word = |(_, observation): Entry| match observation {
             Observation::Problem(alert) => alert.reason,
-            Observation::Tentative(alert) => format!("{}?", alert.reason),
+            Observation::Tentative(alert) | Observation::Unsteady { alert, .. } => {
+                format!("{}?", alert.reason)
+            }
             Observation::Undecided => "?".into(),
         };
 
@@ -53,42 +49,6 @@ impl Fixture {
     fn set_record(&mut self, record: &Record) {
         self.bed.change("PersistentVolume", "pv", |volume| control::replication::write(volume, record));
     }
-
-    fn put(&mut self, key: &str, value: impl serde::Serialize) {
-        self.bed.commit(TransactionBuilder::new().put(key, json!(value).to_string()).build());
-    }
-
-    fn end_backup(&mut self, result: BackupResult) {
-        let run = BackupRun {
-            id: "x".into(),
-            started: self.now,
-            ended: self.now,
-            result,
-            problems: Vec::new(),
-            warnings: Vec::new(),
-        };
-        let history = History::from_view(&self.bed.view()).after_run(run, false);
-        self.put(HISTORY_KEY, history);
-    }
-
-    /// Replaces the Secret's certificate with one that is valid from now.
-    fn issue(&mut self, days: u64) {
-        let request = pki::signing_request(&pki::new_key().unwrap()).unwrap();
-        let lifetime = std::time::Duration::from_secs(days * DAY_S.unsigned_abs());
-        let authority = pki::Authority::create("test").unwrap();
-        let pem = authority.sign_member(&request, "a", &[], self.now, lifetime).unwrap();
-
-        let data = json!({"tls.crt": STANDARD.encode(pem), "tls.key": ""});
-        self.bed
-            .create("Secret", json!({"metadata": {"name": "tls"}, "type": TLS_SECRET_TYPE, "data": data}));
-        assert_eq!(self.state(AlertName::CertificateExpiring), "?", "it has not been read");
-
-        self.sources.read_certificates(&self.bed.view(), &Cipher::default());
-    }
-}
-
-fn time(seconds: i64) -> Timestamp {
-    Timestamp::from_second(seconds).unwrap()
 }
 
 #[test]
@@ -167,49 +127,6 @@ fn volume_is_degraded_until_its_copy_is_in_sync() {
     assert_eq!(fixture.state(AlertName::VolumeDegraded), "");
 }
 
-#[test]
-fn backups_are_reported_until_one_is_complete() {
-    let mut fixture = Fixture::new();
-    let settings = Settings {
-        location: "/b".into(),
-        node: None,
-        schedule: DEFAULT_SCHEDULE,
-        not_before: START_S,
-        sealed: String::new(),
-    };
-    fixture.put(SETTINGS, settings);
-    assert_eq!(fixture.state(AlertName::BackupFailed), "");
-
-    for (result, expected) in
-        [(BackupResult::Failed, "Failed"), (BackupResult::Partial, "Partial"), (BackupResult::Complete, "")]
-    {
-        fixture.end_backup(result);
-        assert!(fixture.sources.advance_to(&fixture.bed.view()));
-        assert_eq!(fixture.state(AlertName::BackupFailed), expected);
-    }
-
-    fixture.now = time(START_S + 2 * DAY_S);
-    assert_eq!(fixture.state(AlertName::BackupFailed), "Overdue");
-}
-
-#[test]
-fn certificate_is_reported_only_after_its_renewal_was_due() {
-    let mut fixture = Fixture::new();
-
-    // Certificates are backdated by a day.
-    for (days, notice_days) in [(90, 14), (9, 2)] {
-        fixture.issue(days);
-        let end = fixture.now.as_second() + days.cast_signed() * DAY_S;
-
-        for (before_s, expected) in
-            [(notice_days * DAY_S + 1, ""), (notice_days * DAY_S, "Expiring"), (0, "Expired")]
-        {
-            fixture.now = time(end - before_s);
-            assert_eq!(fixture.state(AlertName::CertificateExpiring), expected, "{days} days");
-        }
-    }
-}
-
 /// The cluster test of notifications covers the same conditions as the controller writes them.
 #[test]
 fn failed_rollout_is_resolved_only_by_a_successful_one() {
@@ -228,18 +145,6 @@ fn failed_rollout_is_resolved_only_by_a_successful_one() {
         fixture.bed.create("Deployment", json!({"metadata": {"name": "web"}, "spec": {}, "status": status}));
         assert_eq!(fixture.state(AlertName::RolloutFailed), expected);
     }
-}
-
-#[test]
-fn pods_and_other_routine_changes_cause_no_plan() {
-    let mut fixture = Fixture::new();
-    assert!(fixture.sources.advance_to(&fixture.bed.view()));
-
-    fixture.bed.create("Pod", json!({"metadata": {"name": "web"}, "spec": {}}));
-    fixture.bed.create("Secret", json!({"metadata": {"name": "password"}}));
-    fixture.bed.change("Node", "a", |node| node.set_label("rack", "1"));
-
-    assert!(!fixture.sources.advance_to(&fixture.bed.view()));
 }
 
 #[test]

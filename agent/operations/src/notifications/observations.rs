@@ -1,0 +1,257 @@
+//! Turns the list of problems into alerts, and finds those that another alert explains.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use agent_cluster::store;
+use api::containers::{ATTACHED, CONTAINER};
+use api::skein_v1::{CLUSTER_KIND, ClusterPart, Diagnosis, Health, ObjectRef, RootCause, Severity};
+use api::typed::{PersistentVolume, Pod};
+use raft_store::View;
+
+use super::alert::{Alert, AlertId, AlertName, Observation, Observations, one_line};
+use super::basic_alerts;
+use super::queue::Queue;
+use super::settings::Receiver;
+
+/// Further problems of a namespace wait until these have ended, so that one tenant cannot fill the queues.
+const MAX_PER_NAMESPACE: usize = 50;
+const MAX_NAMED_EFFECTS: usize = 5;
+/// Whoever starts a container notices if it exits this early.
+const EARLY_EXIT_SECONDS: i64 = 60;
+
+/// The causes that [`basic_alerts`] announces, if they are the entry's own.
+const NODE_REASONS: [&str; 4] = ["NodeDown", "AgentDown", "NodeUnfit", "CannotStartPods"];
+const VOLUME_REASONS: [&str; 7] = [
+    "VolumeCopiesDiffer",
+    "VolumeDamaged",
+    "VolumeDegraded",
+    "VolumeFull",
+    "VolumeNearlyFull",
+    "VolumeStalled",
+    "VolumeUnverified",
+];
+
+pub fn of(view: &View, list: &[Diagnosis]) -> Observations {
+    let announced = announced(view);
+    let mut observations = Observations::new();
+
+    for (subject, explanation) in basic_subjects(list, &announced) {
+        observations.extend(basic_alerts::observe(view, &subject, explanation));
+    }
+
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for entry in list.iter().filter(|entry| !is_seen_by_its_user(view, entry)) {
+        for cause in entry.causes.iter().filter(|cause| cause.health.is_fault()) {
+            let Some((id, observation)) = observe(entry, cause, &observations) else { continue };
+            if observations.contains_key(&id) {
+                continue;
+            }
+
+            let count = counts.entry(&entry.object.namespace).or_default();
+            *count += 1;
+            let must_wait =
+                *count > MAX_PER_NAMESPACE && !id.name.is_basic() && !entry.object.namespace.is_empty();
+            observations.insert(id, if must_wait { Observation::Undecided } else { observation });
+        }
+    }
+
+    // Starting again, or going down, is no recovery.
+    let unsettled: BTreeSet<String> =
+        list.iter().filter(|entry| is_unsettled(entry)).map(|entry| entry.object.path()).collect();
+    for id in announced {
+        let has_own_end = id.name.is_basic() && id.name != AlertName::CertificateExpiring;
+        if unsettled.contains(&id.subject) && !has_own_end {
+            observations.entry(id).or_insert(Observation::Undecided);
+        }
+    }
+
+    add_explanations(&mut observations, list);
+    observations
+}
+
+fn announced(view: &View) -> BTreeSet<AlertId> {
+    let receivers = Receiver::all(view);
+    receivers.iter().flat_map(|receiver| Queue::of(view, &receiver.id).announced().into_keys()).collect()
+}
+
+/// The subjects that may have a basic alert, each with the message of its worst cause.
+fn basic_subjects<'a>(
+    list: &'a [Diagnosis],
+    announced: &BTreeSet<AlertId>,
+) -> BTreeMap<String, Option<&'a str>> {
+    let mut subjects: BTreeMap<_, _> = announced.iter().map(|id| (id.subject.clone(), None)).collect();
+
+    for entry in list {
+        let links = entry.causes.iter().flat_map(|cause| &cause.chain);
+        for link in links.filter(|link| link.object.is_builtin(PersistentVolume::KIND.kind)) {
+            subjects.entry(link.object.path()).or_default();
+        }
+
+        subjects.insert(entry.object.path(), entry.causes.first().map(|cause| cause.message.as_str()));
+    }
+
+    subjects
+}
+
+fn is_unsettled(entry: &Diagnosis) -> bool {
+    let is_down = |cause: &RootCause| matches!(cause.reason.as_str(), "NodeDown" | "AgentDown");
+    !entry.health.is_fault() || (entry.object.is_builtin("Node") && entry.causes.iter().any(is_down))
+}
+
+/// Whether it is a Docker-style container that has exited at once, or with a terminal attached.
+fn is_seen_by_its_user(view: &View, entry: &Diagnosis) -> bool {
+    let ObjectRef { namespace, name, .. } = &entry.object;
+    if !entry.object.is_builtin(Pod::KIND.kind) {
+        return false;
+    }
+
+    let Some(pod) = store::get(view, Pod::KIND, namespace, name) else { return false };
+    let Some(status) = Pod::of(&pod).status().container_statuses().next() else { return false };
+    let exit = status.state().terminated();
+    let run = exit.started_at().timestamp().zip(exit.finished_at().timestamp());
+    let was_early = run.is_some_and(|(start, end)| end.duration_since(start).as_secs() < EARLY_EXIT_SECONDS);
+
+    pod.annotation_is_true(CONTAINER)
+        && Pod::of(&pod).has_ended()
+        && (was_early || pod.annotation(ATTACHED).is_some())
+}
+
+/// `None` if a cause is intended, or has a basic alert among `observations`.
+fn observe(
+    entry: &Diagnosis,
+    cause: &RootCause,
+    observations: &Observations,
+) -> Option<(AlertId, Observation)> {
+    let object = &entry.object;
+    let id = AlertId { name: alert_name(object, &cause.reason)?, subject: object.path() };
+    let severity = if cause.health == Health::Failing { Severity::Critical } else { Severity::Warning };
+    let text = format!("{} {}", cause.message, cause.remedy);
+
+    if id.name.is_basic() {
+        let prefixes = ["Backup", "Certificate", "Credential"];
+        let reason = prefixes.iter().find_map(|prefix| cause.reason.strip_prefix(prefix))?;
+        let alert = Alert::new(id.clone(), reason, text.trim_end());
+
+        return Some((
+            id,
+            Observation::Problem(alert.with_severity(severity).in_namespace(&object.namespace)),
+        ));
+    }
+
+    // The alert for a rollout that has timed out has the same cause.
+    let rollout = observations.get(&AlertId { name: AlertName::RolloutFailed, ..id.clone() });
+    if rollout.and_then(Observation::alert).is_some_and(|alert| alert.reason == "TimedOut") {
+        return Some((id, Observation::Undecided));
+    }
+
+    let summary = format!("{} is {}. {}", id.subject, cause.health.as_str(), text.trim_end());
+    let alert = Alert::new(id.clone(), &cause.reason, &summary).with_severity(severity);
+    Some((id, Observation::Unsteady { alert: alert.in_namespace(&object.namespace), explained_by: None }))
+}
+
+fn alert_name(object: &ObjectRef, reason: &str) -> Option<AlertName> {
+    if !object.group.is_empty() {
+        return Some(AlertName::ObjectUnhealthy);
+    }
+
+    Some(match (object.kind.as_str(), reason) {
+        // A workload that is scaled to zero has been stopped.
+        (_, "NoReplicas") | ("Deployment", "RolledBack") => return None,
+        ("Node", _) if NODE_REASONS.contains(&reason) => return None,
+        ("PersistentVolume" | "PersistentVolumeClaim", _) if VOLUME_REASONS.contains(&reason) => return None,
+
+        (CLUSTER_KIND, _) if *object == ClusterPart::Backups.reference() => AlertName::BackupFailed,
+        (CLUSTER_KIND | "AddressPool", _) => AlertName::ClusterDegraded,
+        ("Credential", _) => AlertName::CredentialExpiring,
+        ("Secret", _) => AlertName::CertificateExpiring,
+        ("Node", "DiskPressure") => AlertName::DiskFilling,
+        ("Node", _) => AlertName::NodeDegraded,
+        ("Deployment" | "StatefulSet" | "DaemonSet" | "ReplicaSet" | "ReplicationController" | "Pod", _) => {
+            AlertName::WorkloadUnhealthy
+        }
+        ("Job" | "CronJob", _) => AlertName::JobUnhealthy,
+        ("PersistentVolume" | "PersistentVolumeClaim", _) => AlertName::ClaimUnhealthy,
+        ("Service" | "Ingress" | "Gateway" | "HTTPRoute" | "GRPCRoute", _) => AlertName::RouteUnhealthy,
+        _ => AlertName::ObjectUnhealthy,
+    })
+}
+
+/// Links each alert to that of its cause, whose summary then names what it affects.
+fn add_explanations(observations: &mut Observations, list: &[Diagnosis]) {
+    let explanations = explanations(observations, list);
+    let mut effects: BTreeMap<&AlertId, BTreeSet<&str>> = BTreeMap::new();
+
+    for (id, cause_id) in &explanations {
+        if let Some(Observation::Unsteady { explained_by, .. }) = observations.get_mut(id) {
+            *explained_by = Some(cause_id.clone());
+        }
+
+        // A route leads to a Service, that to a workload, and that to a node or a volume.
+        let chain = std::iter::successors(Some(cause_id), |id| explanations.get(*id)).take(4);
+        if let Some(root) = chain.last()
+            && !id.subject.starts_with("cluster/")
+        {
+            effects.entry(root).or_default().insert(&id.subject);
+        }
+    }
+
+    for (id, subjects) in effects {
+        let Some(alert) = observations.get_mut(id).and_then(Observation::alert_mut) else { continue };
+        let named: Vec<&str> = subjects.iter().copied().take(MAX_NAMED_EFFECTS).collect();
+        let rest = match subjects.len() - named.len() {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+
+        alert.summary = one_line(&format!("{} It affects {}{rest}.", alert.summary, named.join(", ")));
+    }
+}
+
+/// For each unsteady alert whose causes all have an alert that is as severe, the alert of the first.
+fn explanations(observations: &Observations, list: &[Diagnosis]) -> BTreeMap<AlertId, AlertId> {
+    let mut by_subject: BTreeMap<&str, Vec<&Alert>> = BTreeMap::new();
+    for alert in observations.values().filter_map(Observation::alert) {
+        by_subject.entry(&alert.id.subject).or_default().push(alert);
+    }
+
+    // A chain passes through pods, but not through their workload.
+    let mut pod_owners: BTreeMap<&ObjectRef, &ObjectRef> = BTreeMap::new();
+    for entry in list {
+        for link in entry.causes.iter().filter_map(|cause| cause.chain.get(1)) {
+            let is_workload = alert_name(&entry.object, "") == Some(AlertName::WorkloadUnhealthy);
+            if is_workload && link.object.is_builtin(Pod::KIND.kind) {
+                pod_owners.insert(&link.object, &entry.object);
+            }
+        }
+    }
+
+    let explain = |own: &Alert, cause: &RootCause| {
+        let objects = cause
+            .chain
+            .iter()
+            .rev()
+            .map(|link| pod_owners.get(&link.object).copied().unwrap_or(&link.object));
+        let subjects = objects.map(ObjectRef::path).filter(|subject| *subject != own.id.subject);
+        let mut alerts = subjects.filter_map(|subject| by_subject.get(subject.as_str())).flatten();
+
+        alerts.find(|alert| alert.severity >= own.severity).map(|alert| alert.id.clone())
+    };
+
+    let mut explanations = BTreeMap::new();
+    for entry in list {
+        let own_alerts = by_subject.get(entry.object.path().as_str()).into_iter().flatten();
+        for own in own_alerts.filter(|alert| !alert.id.name.is_basic()) {
+            let faults = entry.causes.iter().filter(|cause| cause.health.is_fault());
+            let causes: Option<Vec<AlertId>> = faults.map(|cause| explain(own, cause)).collect();
+
+            if let Some(first) = causes.into_iter().flatten().next() {
+                explanations.insert(own.id.clone(), first);
+            }
+        }
+    }
+
+    explanations
+}

@@ -1,0 +1,164 @@
+//! Turns hand-written lists of problems into alerts.
+
+use agent_cluster::store::TransactionBuilder;
+use agent_cluster::testing::Bed;
+use api::skein_v1::ChainLink;
+use control::health::{self, with_health};
+use jiff::Timestamp;
+use serde_json::json;
+
+use super::*;
+
+/// `chain` has `KIND/NAME` and `KIND/NAMESPACE/NAME`, separated by spaces.
+fn entry(health: Health, reason: &str, chain: &str) -> Diagnosis {
+    let link = |title: &str| {
+        let (kind, name) = title.split_once('/').unwrap();
+        let (namespace, name) = name.split_once('/').unwrap_or(("", name));
+        let object = ObjectRef {
+            namespace: namespace.into(),
+            kind: kind.into(),
+            name: name.into(),
+            ..ObjectRef::default()
+        };
+        ChainLink { object, ..ChainLink::default() }
+    };
+
+    let chain: Vec<ChainLink> = chain.split(' ').map(link).collect();
+    let object = chain[0].object.clone();
+    let cause = RootCause {
+        reason: reason.into(),
+        health,
+        message: "The cause.".into(),
+        chain,
+        ..RootCause::default()
+    };
+
+    Diagnosis { object, health, causes: vec![cause], ..Diagnosis::default() }
+}
+
+/// Each as `NAME SUBJECT REASON`, followed by the subject of what explains it. Undecided ones have `?` as their reason.
+fn describe(bed: &Bed, list: &[Diagnosis]) -> Vec<String> {
+    let line = |(id, observation): (AlertId, Observation)| {
+        let reason = observation.alert().map_or("?", |alert| &alert.reason);
+        let line = format!("{:?} {} {reason}", id.name, id.subject);
+
+        match &observation {
+            Observation::Unsteady { explained_by: Some(cause), .. } => format!("{line} {}", cause.subject),
+            _ => line,
+        }
+    };
+
+    of(&bed.view(), list).into_iter().map(line).collect()
+}
+
+fn announce(bed: &mut Bed, name: AlertName, subject: &str) {
+    let receiver = Receiver { name: "a".into(), id: "a".into(), ..Receiver::default() };
+    let alert = Alert::new(AlertId { name, subject: subject.into() }, "", "");
+    let key = Queue::of(&bed.view(), "a").alert_key(&alert.id);
+
+    let write = TransactionBuilder::new().put(&Receiver::key("a"), json!(receiver).to_string());
+    bed.commit(write.put(&key, json!(alert).to_string()).build());
+}
+
+#[test]
+fn dead_node_explains_and_names_its_effects() {
+    let mut bed = Bed::new(&["a", "b"]);
+    bed.change("Node", "b", |node| *node = with_health(node, health::Health::Dead, Timestamp::UNIX_EPOCH));
+
+    let list = [
+        entry(Health::Failing, "NodeDown", "Node/b"),
+        entry(Health::Degraded, "VotersMissing", "Cluster/quorum Node/b"),
+        entry(Health::Failing, "NodeDown", "StatefulSet/shop/db Pod/shop/db-0 Node/b"),
+        entry(Health::Failing, "ContainerFails", "Deployment/shop/web Pod/shop/web-1"),
+        entry(Health::Failing, "ContainerFails", "Ingress/shop/web Service/shop/web Pod/shop/web-1"),
+    ];
+    let expected = [
+        "NodeDown node/b Dead",
+        "NodeUnfit node/b ?",
+        "ClusterDegraded cluster/quorum VotersMissing node/b",
+        "WorkloadUnhealthy deployment/shop/web ContainerFails",
+        "WorkloadUnhealthy statefulset/shop/db NodeDown node/b",
+        "RouteUnhealthy ingress/shop/web ContainerFails deployment/shop/web",
+    ];
+    assert_eq!(describe(&bed, &list), expected);
+
+    let observations = of(&bed.view(), &list);
+    let summary = &observations.values().next().unwrap().alert().unwrap().summary;
+    assert!(summary.ends_with("cannot reach it. It affects statefulset/shop/db."), "{summary}");
+}
+
+#[test]
+fn basic_alerts_keep_their_names_and_reasons() {
+    let list = [
+        entry(Health::Failing, "BackupOverdue", "Cluster/backups"),
+        entry(Health::Degraded, "CredentialExpiring", "Credential/a1"),
+        entry(Health::Failing, "CertificateExpired", "Secret/shop/tls"),
+    ];
+    let expected = [
+        "BackupFailed cluster/backups Overdue",
+        "CredentialExpiring credential/a1 Expiring",
+        "CertificateExpiring secret/shop/tls Expired",
+    ];
+
+    assert_eq!(describe(&Bed::new(&[]), &list), expected);
+}
+
+#[test]
+fn timed_out_rollout_is_one_alert_with_the_cause() {
+    let mut bed = Bed::new(&[]);
+    let status = json!({"conditions": [{"type": "Progressing", "status": "False", "message": "Timed out"}]});
+    bed.create("Deployment", json!({"metadata": {"name": "web"}, "spec": {}, "status": status}));
+
+    let list = [entry(Health::Failing, "NoMatchingNode", "Deployment/default/web Pod/default/web-1")];
+    let observations = of(&bed.view(), &list);
+    let summaries: Vec<&str> =
+        observations.values().filter_map(Observation::alert).map(|alert| alert.summary.as_str()).collect();
+
+    assert_eq!(summaries, ["The rollout of Deployment default/web failed. The cause."]);
+}
+
+#[test]
+fn starting_again_or_an_unreadable_secret_resolves_nothing() {
+    let mut bed = Bed::new(&[]);
+    announce(&mut bed, AlertName::WorkloadUnhealthy, "deployment/shop/web");
+    announce(&mut bed, AlertName::CertificateExpiring, "secret/shop/tls");
+
+    let list = [
+        entry(Health::Progressing, "Starting", "Deployment/shop/web"),
+        entry(Health::Progressing, "Starting", "Deployment/shop/new"),
+        entry(Health::Unknown, "NoEvidence", "Secret/shop/tls"),
+    ];
+    assert_eq!(
+        describe(&bed, &list),
+        ["CertificateExpiring secret/shop/tls ?", "WorkloadUnhealthy deployment/shop/web ?"]
+    );
+    assert_eq!(describe(&bed, &[]), [""; 0]);
+}
+
+#[test]
+fn what_a_user_has_stopped_or_watched_is_not_announced() {
+    let mut bed = Bed::new(&[]);
+    for (name, end) in [("typo", "2027-01-01T00:00:01Z"), ("db", "2027-01-02T00:00:00Z")] {
+        let exit = json!({"exitCode": 1, "startedAt": "2027-01-01T00:00:00Z", "finishedAt": end});
+        let status = json!({"phase": "Failed", "containerStatuses": [{"state": {"terminated": exit}}]});
+        let metadata = json!({"name": name, "annotations": {CONTAINER: "true"}});
+        bed.create("Pod", json!({"metadata": metadata, "spec": {}, "status": status}));
+    }
+
+    let list = [
+        entry(Health::Failing, "ContainerFails", "Pod/default/typo"),
+        entry(Health::Failing, "ContainerFails", "Pod/default/db"),
+        entry(Health::Failing, "NoReplicas", "Service/default/web Deployment/default/web"),
+    ];
+    assert_eq!(describe(&bed, &list), ["WorkloadUnhealthy pod/default/db ContainerFails"]);
+}
+
+#[test]
+fn one_namespace_has_a_limited_number_of_alerts() {
+    let job = |title: String| entry(Health::Failing, "ContainerFails", &title);
+    let mut list: Vec<Diagnosis> = (0..200).map(|number| job(format!("Job/noisy/j{number}"))).collect();
+    list.push(job("Job/quiet/j".into()));
+
+    let observations = of(&Bed::new(&[]).view(), &list);
+    assert_eq!(observations.values().filter_map(Observation::alert).count(), MAX_PER_NAMESPACE + 1);
+}

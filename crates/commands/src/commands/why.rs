@@ -1,11 +1,12 @@
 //! `skein why`: prints the agent's diagnosis. Other commands ask for theirs through this module too.
 
 pub mod report;
+mod stack;
 
 use std::process::ExitCode;
 
 use api::Kind;
-use api::skein_v1::{Diagnosis, Endpoint, Health, Problems, diagnosed_kind};
+use api::skein_v1::{CLUSTER_RESOURCE, ClusterPart, Diagnosis, Endpoint, Health, Problems, diagnosed_kind};
 use api::typed::{Namespace, Node};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
@@ -14,7 +15,7 @@ use serde::de::DeserializeOwned;
 use super::docker::operations::explain_unknown_route;
 use super::error::if_allowed;
 use super::kubernetes::{lookup, resources};
-use super::{CommandError, Scope, namespace_flag, pods};
+use super::{CommandError, Scope, pods};
 use crate::client::{Client, decode, escape};
 use crate::output;
 
@@ -23,18 +24,18 @@ const EXIT_FAULT: u8 = 3;
 /// Something is still starting, or could not be checked.
 const EXIT_UNDECIDED: u8 = 4;
 
-const DIAGNOSED_KINDS: &str = "workloads, pods, Services, Ingresses, routes, claims and nodes";
+const USUAL_KINDS: &str = "deployment, pod, service, ingress, pvc, node or stack";
 const STALE_WARNING: &str =
     "the node cannot reach a quorum, so this is based on its last known state: see 'skein cluster status'";
 
 #[derive(Debug, Args)]
 pub struct Why {
-    /// The resource: KIND/NAME, KIND NAME or NAME. Without one, list the problems of the namespace.
+    /// The resource: KIND/NAME, KIND NAME or NAME; also stack/NAME, or a part such as cluster/backups. Without one, list the problems of the namespace.
     #[arg(value_name = "RESOURCE")]
     words: Vec<String>,
     #[command(flatten)]
     scope: Scope,
-    /// List the problems of all namespaces and of the nodes.
+    /// List the problems of all namespaces, of the nodes and of the cluster.
     #[arg(short = 'A', long, conflicts_with = "words")]
     all_namespaces: bool,
     /// Find what blocks the pod's connections to a Service. For one in another namespace, use SERVICE.NAMESPACE:PORT.
@@ -85,10 +86,15 @@ impl Destination {
 
 impl Why {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
-        let health = match &self.to {
-            Some(destination) => self.show(self.connection(client, destination).await?),
-            None if self.words.is_empty() => self.list(client).await?,
-            None => self.show(self.object(client).await?),
+        let health = match (&self.to, self.kind_and_name()) {
+            (Some(destination), _) => self.show(self.connection(client, destination).await?),
+            (None, _) if self.words.is_empty() => self.list(client).await?,
+            (None, Some(("stack" | "stacks", name))) => self.list_stack(client, name).await?,
+            // Custom kinds have this name too.
+            (None, Some((CLUSTER_RESOURCE, name))) if ClusterPart::from_name(name).is_some() => {
+                self.show(fetch(client, &Endpoint::DiagnoseClusterWide(CLUSTER_RESOURCE, name).path()).await?)
+            }
+            (None, _) => self.show(self.object(client).await?),
         };
 
         Ok(match health {
@@ -98,26 +104,25 @@ impl Why {
         })
     }
 
+    fn kind_and_name(&self) -> Option<(&str, &str)> {
+        match &self.words[..] {
+            [word] => word.split_once('/'),
+            [kind, name] => Some((kind, name)),
+            _ => None,
+        }
+    }
+
     async fn object(&self, client: &Client) -> Result<Diagnosis, CommandError> {
         let namespace = &self.scope.namespace;
-        let targets = lookup::resolve(client, namespace, &self.words, is_diagnosed)
-            .await
-            .map_err(with_diagnosed_kinds)?;
+        let targets =
+            lookup::resolve(client, namespace, &self.words, is_usual).await.map_err(with_usual_kinds)?;
         let [(kind, Some(name))] = &targets[..] else {
             return Err(CommandError::Failed(
                 "specify one object as KIND/NAME, or none to list the problems of the namespace".into(),
             ));
         };
 
-        let endpoint = endpoint(kind, namespace, name).ok_or_else(|| {
-            CommandError::Failed(format!(
-                "{} cannot be diagnosed: only {DIAGNOSED_KINDS} can. See 'skein describe {}{}'",
-                kind.plural,
-                resources::title(kind, name),
-                namespace_flag(namespace)
-            ))
-        })?;
-        fetch(client, &endpoint.path()).await
+        fetch(client, &format!("{}?logs=true", diagnosis_path(kind, namespace, name))).await
     }
 
     async fn connection(
@@ -157,8 +162,14 @@ impl Why {
 
         self.print(&list, list.is_stale, || report::list(&list, namespace));
 
-        // The worst is first.
-        Ok(list.problems.first().map_or(Health::Healthy, |problem| problem.health))
+        Ok(worst_health(&list))
+    }
+
+    async fn list_stack(&self, client: &Client, name: &str) -> Result<Health, CommandError> {
+        let list = stack::problems(client, &self.scope.namespace, name).await?;
+        self.print(&list, list.is_stale, || report::stack(&list, name));
+
+        Ok(worst_health(&list))
     }
 
     fn print(&self, response: &impl Serialize, is_stale: bool, text: impl FnOnce() -> String) {
@@ -173,36 +184,53 @@ impl Why {
     }
 }
 
+/// An older agent lists nothing for a lost quorum.
+fn worst_health(list: &Problems) -> Health {
+    let without_entries = if list.is_stale { Health::Failing } else { Health::Healthy };
+    list.problems.first().map_or(without_entries, |problem| problem.health)
+}
+
 async fn fetch<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, CommandError> {
     client.fetch(path).await.map_err(explain_unknown_route)
 }
 
-/// Replaces the list of all kinds, most of which cannot be diagnosed.
-fn with_diagnosed_kinds(error: CommandError) -> CommandError {
+/// Replaces the list of all kinds, most of which cannot fail.
+fn with_usual_kinds(error: CommandError) -> CommandError {
     match error {
         CommandError::UnknownKind { word, .. } => CommandError::Failed(format!(
-            "unknown kind \"{word}\": only {DIAGNOSED_KINDS} can be diagnosed. Omit the resource to list the problems of the namespace"
+            "unknown kind \"{word}\": name a kind such as {USUAL_KINDS}, or omit the resource to list the problems of the namespace"
         )),
         other => other,
     }
 }
 
-fn is_diagnosed(kind: &Kind) -> bool {
-    endpoint(kind, "", "").is_some()
+/// Whether a kind is searched for a bare name, and whether other commands show its diagnosis.
+fn is_usual(kind: &Kind) -> bool {
+    kind.id() == Node::ID || diagnosed_kind(kind.plural).is_some_and(|known| known.id() == kind.id())
 }
 
-fn endpoint<'a>(kind: &Kind, namespace: &'a str, name: &'a str) -> Option<Endpoint<'a>> {
-    if kind.id() == Node::ID {
-        return Some(Endpoint::DiagnoseNode(name));
-    }
+fn diagnosis_path(kind: &Kind, namespace: &str, name: &str) -> String {
+    // Older agents know the usual kinds only without their group.
+    let resource = if is_usual(kind) || kind.group.is_empty() {
+        kind.plural.into()
+    } else {
+        format!("{}.{}", kind.plural, kind.group)
+    };
 
-    let known = diagnosed_kind(kind.plural).filter(|known| known.id() == kind.id())?;
-    Some(Endpoint::Diagnose(namespace, known.plural, name))
+    if kind.namespaced {
+        Endpoint::Diagnose(namespace, &resource, name).path()
+    } else {
+        Endpoint::DiagnoseClusterWide(&resource, name).path()
+    }
 }
 
 /// The diagnosis for a command that can do without it. `None` for other kinds, from an older agent, or on an error.
 pub async fn ask(client: &Client, kind: &Kind, namespace: &str, name: &str) -> Option<Diagnosis> {
-    let response = client.poll(&endpoint(kind, namespace, name)?.path()).await.ok()?;
+    if !is_usual(kind) {
+        return None;
+    }
+
+    let response = client.poll(&diagnosis_path(kind, namespace, name)).await.ok()?;
     decode(response).ok()
 }
 
@@ -220,9 +248,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unknown_kind_lists_only_what_can_be_diagnosed() {
-        let error = resources::kind("stack").err().map(with_diagnosed_kinds).unwrap().to_string();
-        assert!(error.contains(DIAGNOSED_KINDS) && !error.contains("configmaps"), "{error}");
+    fn unknown_kind_lists_only_the_usual_kinds() {
+        let error = resources::kind("shelf").err().map(with_usual_kinds).unwrap().to_string();
+        assert!(error.contains(USUAL_KINDS) && !error.contains("configmaps"), "{error}");
+    }
+
+    #[test]
+    fn only_kinds_that_older_agents_do_not_know_have_a_group() {
+        let path = |word| diagnosis_path(resources::kind(word).unwrap(), "shop", "a");
+
+        assert_eq!(path("deploy"), "/skein/v1/diagnosis/shop/deployments/a");
+        assert_eq!(path("node"), "/skein/v1/diagnosis/nodes/a");
+        assert_eq!(path("hpa"), "/skein/v1/diagnosis/shop/horizontalpodautoscalers.autoscaling/a");
+    }
+
+    #[test]
+    fn outdated_list_is_never_healthy() {
+        let list = Problems { is_stale: true, ..Problems::default() };
+
+        assert_eq!(worst_health(&list), Health::Failing);
+        assert!(!report::list(&list, None).contains("No problems"));
     }
 
     #[test]

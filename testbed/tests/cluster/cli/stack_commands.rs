@@ -42,6 +42,9 @@ pub fn stack_is_scaled_and_its_logs_are_followed(world: &World) {
     expect_exit(world, 0, &stack("logs daily wbe"), 1, "its services are web, worker");
     expect_exit(world, 0, &stack("logs none"), 1, "stack none not found");
 
+    until_prints(world, "skein -n daily why stack/daily", "No problems found in stack daily");
+    expect_exit(world, 0, "skein -n daily why stack/none", 1, "stack none not found");
+
     expect_exit(world, 0, &stack("scale daily web=3 wbe=1"), 1, "has no service wbe");
     assert_eq!(json_of(world, "-n daily stack services daily")[0]["replicas"], 1);
 

@@ -99,7 +99,12 @@ fn add_container_mistakes(mistakes: &mut Mistakes) {
         ("map", json!({"envFrom": [{"configMapRef": {"name": "settings"}}]}), "MissingConfigMap", "settings"),
         ("image", json!({"image": "small:2", "imagePullPolicy": "Never"}), "ImageUnavailable", "small:2"),
         ("command", json!({"command": ["/serve"]}), "CommandCannotRun", "/serve"),
-        ("crash", json!({"command": ["sh", "-c", "exit 7"]}), "ContainerFails", "exit code 7"),
+        (
+            "crash",
+            json!({"command": ["sh", "-c", "echo corrupt-$((6*7)); exit 7"]}),
+            "ContainerFails",
+            "exit code 7",
+        ),
         ("daemon", json!({"command": ["echo"]}), "ContainerCompletes", "foreground"),
         ("memory", hungry, "OutOfMemory", "16Mi"),
         ("root", json!({"securityContext": {"runAsNonRoot": true}}), "RunsAsRoot", "runAsUser"),
@@ -201,6 +206,54 @@ fn add_routing_mistakes(mistakes: &mut Mistakes) {
     mistakes.add(outsider);
 }
 
+/// Each of these was once called healthy, or had a remedy that led nowhere.
+fn add_quiet_mistakes(mistakes: &mut Mistakes) {
+    let alias = json!({"type": "ExternalName", "externalName": format!("wbe.{NAMESPACE}.svc.cluster.local")});
+    mistakes.expect(object("v1", "Service", "alias", alias), "MissingService", "Did you mean web?");
+
+    let mut stateful_set = web_deployment("members", 1);
+    stateful_set["kind"] = json!("StatefulSet");
+    stateful_set["spec"] = json!({
+        "serviceName": "peers", "selector": stateful_set["spec"]["selector"], "template": stateful_set["spec"]["template"],
+    });
+    mistakes.expect(stateful_set, "MissingService", "Service peers does not exist");
+
+    let spec =
+        deployment("agent", json!({"nodeSelector": {"kubernetes.io/os": "Linux"}}), json!({}))["spec"].take();
+    let spec = json!({"selector": spec["selector"], "template": spec["template"]});
+    mistakes.expect(
+        object("apps/v1", "DaemonSet", "agent", spec),
+        "NoMatchingNode",
+        "kubernetes.io/os=Linux",
+    );
+
+    let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "wbe"});
+    let spec = json!({"scaleTargetRef": target, "maxReplicas": 3});
+    mistakes.expect(
+        object("autoscaling/v2", "HorizontalPodAutoscaler", "web", spec),
+        "FailedGetScale",
+        "scaleTargetRef",
+    );
+
+    let constraint = json!({
+        "maxSkew": 1, "topologyKey": "example.org/zone", "whenUnsatisfiable": "DoNotSchedule",
+        "labelSelector": {"matchLabels": {"app": "spread"}},
+    });
+    let spread = deployment("spread", json!({"topologySpreadConstraints": [constraint]}), json!({}));
+    mistakes.expect(spread, "PodAffinityNotMet", "the label example.org/zone");
+
+    let mount = json!({"name": "v", "mountPath": "/level", "subPath": "levle"});
+    let volumes = json!({"volumes": [{"name": "v", "configMap": {"name": "app"}}]});
+    let reader =
+        deployment("sub-path", volumes, json!({"command": ["cat", "/level"], "volumeMounts": [mount]}));
+    mistakes.expect(reader, "MissingConfigMapKey", "Correct the subPath");
+
+    // Nothing shows this one before a request has failed.
+    let mut mismatched = ingress("protocol", "web", 80);
+    mismatched["metadata"]["annotations"] = json!({"nginx.ingress.kubernetes.io/backend-protocol": "HTTPS"});
+    mistakes.add(mismatched);
+}
+
 /// The differences between the list of problems and what is expected. An object without a mistake must have no entry.
 fn differences(world: &World, mistakes: &Mistakes) -> Vec<String> {
     let (_, output) = try_sh(world, 1, &format!("skein why -n {NAMESPACE} -o json"));
@@ -234,6 +287,7 @@ pub fn common_mistakes_are_explained(world: &World) {
     add_container_mistakes(&mut mistakes);
     add_pod_mistakes(&mut mistakes);
     add_routing_mistakes(&mut mistakes);
+    add_quiet_mistakes(&mut mistakes);
 
     world.create_namespace(NAMESPACE);
     sh(world, 0, &format!("skein label namespace {NAMESPACE} pod-security.kubernetes.io/enforce=baseline"));
@@ -252,6 +306,8 @@ pub fn common_mistakes_are_explained(world: &World) {
     assert!(outcome.is_some(), "{}", last_differences.join("\n"));
 
     commands_name_the_cause(world);
+    other_views_have_the_same_problems(world);
+    proxy_errors_are_evidence(world);
     blocked_connections_are_explained(world);
     viewer_learns_only_what_it_may_read(world);
 
@@ -270,7 +326,10 @@ fn commands_name_the_cause(world: &World) {
     run("why ingress/key", EXIT_FAULT, "secret/db: has no key pasword");
     run("why", EXIT_FAULT, "deployment/crash");
     run("why deployment/none", 1, "not found");
-    run("why configmap/app", 1, "cannot be diagnosed");
+    run("why configmap/app", EXIT_UNDECIDED, "does not tell whether it works");
+    run("why hpa/web", EXIT_FAULT, "It cannot scale");
+    run("why cluster/quorum", 0, "3 of 3 voters are up");
+    until_prints(world, &format!("skein -n {NAMESPACE} why deployment/crash"), "| corrupt-42");
 
     run("describe ingress web", 0, ":8080");
     run("describe ingress port", 0, "but its pods listen on 8080");
@@ -281,6 +340,26 @@ fn commands_name_the_cause(world: &World) {
 
     let events = sh(world, 0, &format!("skein events -n {NAMESPACE}"));
     assert!(events.contains("No node has the label disk=tape"), "{events}");
+}
+
+fn other_views_have_the_same_problems(world: &World) {
+    expect_exit(world, 2, "skein cluster status", 0, "Problem:   ");
+
+    let leader = world.leader(0).unwrap();
+    let series =
+        format!("namespace=\"{NAMESPACE}\",name=\"key\",health=\"failing\",reason=\"MissingSecretKey\"");
+    let metrics = sh(world, leader, "skein get --raw /metrics | grep ^skein_problem");
+    assert!(metrics.contains(&series) && !metrics.contains("corrupt-42"), "{metrics}");
+}
+
+/// One node gets the request, and another is asked.
+fn proxy_errors_are_evidence(world: &World) {
+    let request =
+        format!("wget -O- --header 'Host: protocol.mistakes.test' http://{} 2>&1", world.host(0).address());
+    expect_exit(world, 0, &format!("busybox {request}"), 1, "502");
+
+    let why = format!("skein -n {NAMESPACE} why ingress/protocol");
+    expect_exit(world, 2, &why, EXIT_FAULT, "Its requests fail with status 502");
 }
 
 /// Each verdict is compared with a real connection.
@@ -347,6 +426,8 @@ fn viewer_learns_only_what_it_may_read(world: &World) {
         "may not read Service absent in namespace default",
     );
     run("why node/host1", 1, "forbidden");
+    run("why cluster/backups", 1, "forbidden");
+    run("why secret/db", 1, "forbidden");
     run("why -A", 1, "forbidden");
 
     // The key of the Secret, the absence of the certificate's Secret, and the existing StorageClass.
@@ -354,6 +435,17 @@ fn viewer_learns_only_what_it_may_read(world: &World) {
     for hidden in ["password", "web-tls", "local-path"] {
         assert!(!everything.contains(hidden), "{hidden}: {everything}");
     }
+
+    // The same user, without the right to read logs.
+    for command in [
+        "delete rolebinding viewer",
+        "create role no-logs --verb=get,list --resource=pods,deployments,replicasets",
+        "create rolebinding no-logs --role=no-logs --user=viewer",
+    ] {
+        expect_success(world, 0, &format!("skein -n {NAMESPACE} {command}"));
+    }
+    let output = run("why deployment/crash", EXIT_FAULT, "exit code 7");
+    assert!(!output.contains("corrupt-42"), "{output}");
 }
 
 #[test]
@@ -408,6 +500,11 @@ fn route_leads_to_the_failed_node_that_has_its_volume() {
 
     let (_, output) = try_sh(world, victim, "skein why ingress/db");
     assert!(output.contains("last known state"), "{output}");
+    let output = expect_exit(world, victim, "skein why -A", EXIT_FAULT, "No quorum has confirmed");
+    assert!(
+        output.lines().find(|line| line.contains(" failing ")).unwrap().contains("cluster/quorum"),
+        "{output}"
+    );
 
     world.testbed.heal().unwrap();
     until_prints(world, "skein why -A", "No problems found");

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use api::names::{self, NameForm};
 use api::skein_v1::{
-    Endpoint, HeartbeatRequest, HeartbeatStatus, NotificationFormat, NotificationStatus, ReceiverRequest,
-    ReceiverStatus, TestDelivery, WebhookTarget,
+    AlertFilter, Endpoint, HeartbeatRequest, HeartbeatStatus, NotificationFormat, NotificationStatus,
+    ReceiverRequest, ReceiverStatus, Severity, SilenceRequest, TestDelivery, WebhookTarget,
 };
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
@@ -30,9 +30,26 @@ pub enum Notifications {
         format: MessageFormat,
         #[command(flatten)]
         access: Access,
-        /// Change the receiver if it exists. It keeps its pending messages.
+        #[command(flatten)]
+        filter: FilterFlags,
+        /// Change the receiver if it exists. It keeps its pending messages, and its filter unless one is given.
         #[arg(long)]
         replace: bool,
+    },
+    /// Set which problems a receiver gets. Without a flag, it gets all.
+    Filter {
+        /// Name of the receiver.
+        name: String,
+        #[command(flatten)]
+        filter: FilterFlags,
+    },
+    /// Send nothing to a receiver for a time. It is then told what has changed.
+    Silence {
+        /// Name of the receiver.
+        name: String,
+        /// How long, such as 30m or 2h, and at most 30d; 'off' ends a silence.
+        #[arg(value_name = "DURATION", value_parser = silence_seconds)]
+        seconds: u64,
     },
     /// List the receivers with their last delivery error, and the current problems.
     #[command(visible_alias = "list")]
@@ -61,6 +78,39 @@ pub enum MessageFormat {
     Json,
     Slack,
     Ntfy,
+}
+
+#[derive(Debug, Args)]
+pub struct FilterFlags {
+    /// Send only the problems of these namespaces, and none of the nodes or the cluster.
+    #[arg(long, value_name = "NAMESPACE,...", value_delimiter = ',')]
+    namespaces: Vec<String>,
+    /// Send only problems that are at least this severe [default: warning].
+    #[arg(long, value_enum)]
+    severity: Option<MinSeverity>,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum MinSeverity {
+    Warning,
+    Critical,
+}
+
+impl FilterFlags {
+    /// `None` without a flag.
+    fn requested(self) -> Option<AlertFilter> {
+        let severity = self.severity.map(|severity| match severity {
+            MinSeverity::Warning => Severity::Warning,
+            MinSeverity::Critical => Severity::Critical,
+        });
+
+        (severity.is_some() || !self.namespaces.is_empty())
+            .then(|| AlertFilter { namespaces: self.namespaces, severity: severity.unwrap_or_default() })
+    }
+}
+
+fn silence_seconds(text: &str) -> Result<u64, String> {
+    if text == "off" { Ok(0) } else { durations::seconds(text) }
 }
 
 #[derive(Debug, Args)]
@@ -96,12 +146,25 @@ impl Notifications {
 
     async fn dispatch(self, client: &Client) -> Result<(), CommandError> {
         match self {
-            Notifications::Add { name, url, format, access, replace } => {
+            Notifications::Add { name, url, format, access, filter, replace } => {
                 check_name(&name)?;
-                let request = ReceiverRequest { target: access.target(url)?, format: format.into(), replace };
+                let target = access.target(url)?;
+                let filter = filter.requested();
+                if filter.is_some() && !fetch_status(client).await?.supports_filters {
+                    return Err(CommandError::OlderAgent);
+                }
+
+                let request = ReceiverRequest { target, format: format.into(), replace, filter };
                 client.put::<Value>(&Endpoint::SetReceiver(&name).path(), &request).await?;
                 println!("Receiver {name} is set. Try it with 'skein notifications test {name}'.");
             }
+            Notifications::Filter { name, filter } => {
+                check_name(&name)?;
+                let filter = filter.requested().unwrap_or_default();
+                client.put::<Value>(&Endpoint::FilterReceiver(&name).path(), &filter).await?;
+                println!("Receiver {name} gets: {}.", describe_filter(Some(&filter)));
+            }
+            Notifications::Silence { name, seconds } => silence(client, &name, seconds).await?,
             Notifications::Ls { output } => list(client, output).await?,
             Notifications::Rm { names } => {
                 for name in names {
@@ -124,6 +187,30 @@ impl Notifications {
 
         Ok(())
     }
+}
+
+async fn fetch_status(client: &Client) -> Result<NotificationStatus, ClientError> {
+    client.fetch(&Endpoint::Notifications.path()).await
+}
+
+async fn silence(client: &Client, name: &str, seconds: u64) -> Result<(), CommandError> {
+    check_name(name)?;
+    client.put::<Value>(&Endpoint::SilenceReceiver(name).path(), &SilenceRequest { seconds }).await?;
+
+    let mut receivers = fetch_status(client).await?.receivers.into_iter();
+    match receivers.find(|receiver| receiver.name == name).and_then(|receiver| receiver.silenced_until) {
+        Some(end) => println!("Receiver {name} is silenced until {end}."),
+        None => println!("Receiver {name} is not silenced."),
+    }
+
+    Ok(())
+}
+
+fn describe_filter(filter: Option<&AlertFilter>) -> String {
+    let Some(AlertFilter { namespaces, severity }) = filter else { return "basic alerts".into() };
+    let problems = if *severity == Severity::Critical { "critical" } else { "all" };
+
+    if namespaces.is_empty() { problems.into() } else { format!("{problems} in {}", namespaces.join(",")) }
 }
 
 impl From<MessageFormat> for NotificationFormat {
@@ -196,8 +283,7 @@ impl Heartbeat {
             None => {}
         }
 
-        let status: NotificationStatus = client.fetch(&Endpoint::Notifications.path()).await?;
-        print_heartbeat(status.heartbeat);
+        print_heartbeat(fetch_status(client).await?.heartbeat);
         Ok(())
     }
 }
@@ -212,7 +298,7 @@ fn print_heartbeat(heartbeat: Option<HeartbeatStatus>) {
 }
 
 async fn list(client: &Client, Output { format }: Output) -> Result<(), CommandError> {
-    let status: NotificationStatus = client.fetch(&Endpoint::Notifications.path()).await?;
+    let status = fetch_status(client).await?;
 
     match format {
         Some(Format::Json) => output::raw(&output::json(&json!(status))),
@@ -228,22 +314,33 @@ async fn list(client: &Client, Output { format }: Output) -> Result<(), CommandE
     Ok(())
 }
 
-fn print_status(NotificationStatus { receivers, heartbeat, problems }: NotificationStatus) {
-    let row = |ReceiverStatus { name, format, origin, pending, failure }| {
+fn print_status(NotificationStatus { receivers, heartbeat, problems, supports_filters }: NotificationStatus) {
+    let has_basic_receiver = supports_filters && receivers.iter().any(|receiver| receiver.filter.is_none());
+    let row = |ReceiverStatus { name, format, origin, pending, failure, filter, silenced_until }| {
+        let mut alerts = describe_filter(filter.as_ref());
+        if let Some(end) = silenced_until {
+            alerts.push_str(&format!(", silenced until {end}"));
+        }
+
         let error = failure.map(|failure| format!("{} (since {})", failure.error, failure.since));
-        vec![name, format, origin, pending.to_string(), error.unwrap_or_default()]
+        vec![name, format, origin, pending.to_string(), alerts, error.unwrap_or_default()]
     };
-    let headers = ["NAME", "FORMAT", "HOST", "PENDING", "LAST ERROR"].map(String::from);
+    let headers = ["NAME", "FORMAT", "HOST", "PENDING", "GETS", "LAST ERROR"].map(String::from);
     let rows: Vec<Vec<String>> = receivers.into_iter().map(row).collect();
     output::print(&output::layout(&headers, &rows));
 
     println!();
+    if has_basic_receiver {
+        println!(
+            "The basic alerts omit failing applications. Add them with 'skein notifications filter NAME'."
+        );
+    }
     print_heartbeat(heartbeat);
 
     if !problems.is_empty() {
         println!("\nProblems:");
     }
     for problem in problems {
-        println!("  {problem}");
+        println!("  {}", output::one_line(&problem));
     }
 }

@@ -53,6 +53,14 @@ fn cause(cause: &RootCause, namespace: &str) -> String {
         }
     }
 
+    if let Some(log) = &cause.log {
+        let run = if log.previous { ", before its last restart" } else { "" };
+        text.push_str(&line("Log:", &format!("The last lines of container {}{run}:", log.container)));
+        for entry in &log.lines {
+            text.push_str(&line("", &format!("| {entry}")));
+        }
+    }
+
     text
 }
 
@@ -67,7 +75,7 @@ fn link(link: &ChainLink, own_namespace: &str) -> String {
 
 fn title(object: &ObjectRef) -> String {
     let name = if object.name.is_empty() { "*" } else { &object.name };
-    format!("{}/{name}", object.kind.to_lowercase())
+    format!("{}/{name}", object.resource())
 }
 
 /// Each path or port with its endpoints, or with the reason why it has none.
@@ -88,14 +96,26 @@ pub fn backends(backends: &[BackendState]) -> String {
 
 /// A table with the worst cause of each object. `namespace` is `None` for the whole cluster.
 pub fn list(list: &Problems, namespace: Option<&str>) -> String {
+    match namespace {
+        Some(namespace) => table(list, &format!(" in namespace {namespace}")),
+        None => table(list, ""),
+    }
+}
+
+pub fn stack(list: &Problems, name: &str) -> String {
+    table(list, &format!(" in stack {name}"))
+}
+
+/// `place` is empty for the whole cluster, which needs a column of namespaces.
+fn table(list: &Problems, place: &str) -> String {
+    if list.problems.is_empty() && list.is_stale {
+        return "This node has no quorum, so it cannot tell what works.\n".into();
+    }
     if list.problems.is_empty() {
-        return match namespace {
-            Some(namespace) => format!("No problems found in namespace {}.\n", output::one_line(namespace)),
-            None => "No problems found.\n".into(),
-        };
+        return format!("No problems found{}.\n", output::one_line(place));
     }
 
-    let first_column = usize::from(namespace.is_some());
+    let first_column = usize::from(!place.is_empty());
     let row = |problem: &Diagnosis| {
         let message = problem.causes.first().map_or("", |cause| cause.message.as_str());
         let cells =
@@ -115,7 +135,7 @@ pub fn list(list: &Problems, namespace: Option<&str>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use api::skein_v1::Health;
+    use api::skein_v1::{Health, LogExcerpt};
 
     use super::*;
 
@@ -124,6 +144,7 @@ mod tests {
             namespace: namespace.into(),
             kind: kind.into(),
             name: "web".into(),
+            ..ObjectRef::default()
         };
         let link = |kind, namespace| ChainLink {
             object: object(kind, namespace),
@@ -136,6 +157,11 @@ mod tests {
             remedy: text.into(),
             chain: vec![link("HTTPRoute", "shop"), link("Service", "other")],
             count: 2,
+            log: Some(LogExcerpt {
+                container: "c".into(),
+                lines: vec![text.into()],
+                ..LogExcerpt::default()
+            }),
             ..RootCause::default()
         };
         Diagnosis {
@@ -150,7 +176,8 @@ mod tests {
     #[test]
     fn chain_names_other_namespaces() {
         let expected = "httproute/web: failing (x)\n\nCause:   x (2 pods)\nRemedy:  x\n\
-            Chain:   httproute/web: x\n         service/web in other: x\n";
+            Chain:   httproute/web: x\n         service/web in other: x\n\
+            Log:     The last lines of container c:\n         | x\n";
         assert_eq!(full(&diagnosis("x")), expected);
     }
 

@@ -13,6 +13,7 @@ mod idle;
 mod ingress;
 mod large;
 mod network;
+mod overload;
 mod processes;
 mod rates;
 mod registry;
@@ -75,6 +76,8 @@ pub const HELP: &str = "Benchmarks:
              A NUMBER after it, from 100, is the number of pods
   volumes    moving 5 GB and 100,000 files to another node, compared with rsync over SSH; runs only when named first.
              A NUMBER after it divides both sizes
+  overload   an overloaded node, compared with one whose limits and queues are off; runs only when named first.
+             After it: greedy, fenced or starts for those parts
   simulation gossip and the leader's controllers with 5,000 simulated nodes; runs only when named first.
              After it: 'gossip' or 'leader' for one part, and a NUMBER of nodes
   api        the Kubernetes API, compared with kube-apiserver; runs only when named first
@@ -348,6 +351,7 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
             "fifty" => return fifty::run(config, arguments),
             "many-nodes" => return large::run_many_nodes(config, arguments),
             "many-pods" => return large::run_many_pods(config, arguments),
+            "overload" => return overload::run(config, arguments),
             "volumes" => return volumes::run(config, arguments),
             _ => {}
         }
@@ -412,6 +416,7 @@ mod tests {
             .iter()
             .chain(standalone_names)
             .chain(&store::ARGUMENTS)
+            .chain(&overload::PARTS.map(|(name, _)| name))
             .chain(&api::OPERATIONS.map(|(name, _)| name))
         {
             assert!(message.split([' ', ',', '\n']).any(|word| word == *part), "{part}: {message}");

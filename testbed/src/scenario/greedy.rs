@@ -3,7 +3,7 @@
 //! It runs in the testbed's external network, and connects only to the nodes of this run. It works in rounds, each
 //! with new connections, so that it finds nodes that have restarted or joined.
 
-mod flood;
+pub mod flood;
 mod tally;
 
 use std::io;
@@ -24,8 +24,8 @@ use crate::clock;
 use crate::cluster::{API_PORT, NodeState};
 use tally::{Counts, Round};
 
-const NAMESPACE: &str = "testbed-greedy";
-const ACCOUNT: &str = "greedy";
+pub const NAMESPACE: &str = "testbed-greedy";
+pub const ACCOUNT: &str = "greedy";
 /// Longer than the longest run.
 const TOKEN_LIFETIME: &str = "720h";
 /// The ConfigMaps that it reads have about 50 kB each.
@@ -102,7 +102,7 @@ impl GreedyClient {
     }
 }
 
-fn manifests() -> String {
+pub fn manifests() -> String {
     let metadata = |name: &str| json!({"name": name, "namespace": NAMESPACE});
     let mut objects = vec![
         json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}}),
@@ -124,7 +124,7 @@ fn manifests() -> String {
 }
 
 /// Trusts only the cluster's own authority.
-fn tls_config(roots_pem: &str) -> io::Result<rustls::ClientConfig> {
+pub fn tls_config(roots_pem: &str) -> io::Result<rustls::ClientConfig> {
     let mut roots = rustls::RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(roots_pem.as_bytes()) {
         roots.add(certificate.map_err(io::Error::other)?).map_err(io::Error::other)?;

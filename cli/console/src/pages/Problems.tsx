@@ -25,8 +25,10 @@ const titleOf = ({ kind, namespace, name }: Subject) => `${kind} ${namespace ? `
 
 /** Lists a Service or route under the object that explains all of its causes. */
 function fold(diagnoses: Diagnosis[]): Problem[] {
+  // The pod tells apart the workloads that one node affects.
+  const originOf = (chain: Subject[]) => [...chain.filter((link) => isBuiltIn(link, "Pod")), ...chain.slice(-1)];
   const causesOf = ({ causes }: Diagnosis) =>
-    causes.map(({ reason, message, chain }) => [reason, message, ...chain.slice(-1).map(keyOf)].join()).join();
+    causes.map(({ reason, message, chain }) => [reason, message, ...originOf(chain).map(keyOf)].join()).join();
   const depthOf = ({ object }: Diagnosis) => ROUTING_KINDS.findIndex((kind) => isBuiltIn(object, kind));
 
   const problems = diagnoses.map((diagnosis): Problem => ({ ...diagnosis, effects: [] }));

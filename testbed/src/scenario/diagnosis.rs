@@ -74,9 +74,9 @@ impl Sampler {
             repeat_until_stopped(stop, READ_INTERVAL, || {
                 let reading = read(session, failures_in_a_row);
                 match &reading.result {
-                    Ok(answer) => {
+                    Ok(_) => {
                         failures_in_a_row = 0;
-                        note_changes(session, answer, &mut shown_faults);
+                        note_changes(session, &reading, &mut shown_faults);
                     }
                     Err(_) => failures_in_a_row += 1,
                 }
@@ -182,9 +182,8 @@ fn request_list(session: &Session, node: &str) -> Result<Problems, String> {
 }
 
 /// Adds a note to the timeline when other objects have faults than before.
-fn note_changes(session: &Session, answer: &Answer, shown_faults: &mut BTreeSet<String>) {
-    let faults = answer.findings.iter().filter(|finding| finding.is_fault());
-    let paths: BTreeSet<String> = faults.map(Finding::path).collect();
+fn note_changes(session: &Session, reading: &Reading, shown_faults: &mut BTreeSet<String>) {
+    let paths: BTreeSet<String> = reading.faults().map(Finding::path).collect();
     if paths == *shown_faults {
         return;
     }

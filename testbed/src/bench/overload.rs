@@ -11,7 +11,8 @@ use super::api::client::{Client, Endpoint};
 use super::{BenchConfig, BenchError, Cluster, proc_kilobytes, processes, start};
 use crate::cluster::API_PORT;
 use crate::formation::{DEFAULT_INIT, Formation};
-use crate::scenario::greedy::{self, flood};
+use crate::scenario::greedy;
+use crate::scenario::greedy::flood::{self, Target};
 use crate::{Testbed, TestbedConfig, clock};
 
 type Measurement = fn(&Cluster) -> Result<String, BenchError>;
@@ -150,19 +151,25 @@ fn authorization(cluster: &Cluster, namespace: &str, account: &str) -> Result<Op
     Ok(Some(format!("Bearer {}", token.trim())))
 }
 
-fn install_greedy_client(cluster: &Cluster, index: usize) -> Result<Endpoint, BenchError> {
+fn install_greedy_client(cluster: &Cluster, index: usize) -> Result<Target, BenchError> {
     let host = cluster.host(0);
     host.command(["skein", "apply", "-f", "-"]).stdin(greedy::manifests()).run_ok()?;
     let roots = cluster.api(0).get(&format!("{CONFIG_MAPS}/kube-root-ca.crt"))?;
 
-    Ok(Endpoint {
+    let lister = Endpoint {
         address: address(cluster, index),
         tls: greedy::tls_config(roots["data"]["ca.crt"].as_str().unwrap_or(""))?.into(),
-        authorization: authorization(cluster, greedy::NAMESPACE, greedy::ACCOUNT)?,
-    })
+        authorization: authorization(cluster, greedy::NAMESPACE, greedy::LISTER)?,
+    };
+    let watcher = Endpoint {
+        authorization: authorization(cluster, greedy::NAMESPACE, greedy::WATCHER)?,
+        ..lister.clone()
+    };
+
+    Ok(Target { lister, watcher })
 }
 
-fn install_writer(cluster: &Cluster, flooder: &Endpoint) -> Result<Endpoint, BenchError> {
+fn install_writer(cluster: &Cluster, flooder: &Target) -> Result<Endpoint, BenchError> {
     let host = cluster.host(0);
     host.run_ok(["skein", "create", "serviceaccount", "writer"])?;
     host.run_ok([
@@ -174,13 +181,13 @@ fn install_writer(cluster: &Cluster, flooder: &Endpoint) -> Result<Endpoint, Ben
         "--serviceaccount=default:writer",
     ])?;
 
-    Ok(Endpoint { authorization: authorization(cluster, "default", "writer")?, ..flooder.clone() })
+    Ok(Endpoint { authorization: authorization(cluster, "default", "writer")?, ..flooder.lister.clone() })
 }
 
 /// Describes the writes and the flood. `sample` is called before each write.
 fn beside_flood(
     cluster: &Cluster,
-    flooder: &Endpoint,
+    flooder: &Target,
     writer: &Endpoint,
     sample: impl FnMut() + Send,
 ) -> Result<String, BenchError> {

@@ -1,4 +1,4 @@
-//! The greedy client: a service account with the role `view` that floods every node with lists and unread watches.
+//! The greedy client: two service accounts with the role `view` that flood every node with lists and unread watches.
 //!
 //! It runs in the testbed's external network, and connects only to the nodes of this run. It works in rounds, each
 //! with new connections, so that it finds nodes that have restarted or joined.
@@ -7,7 +7,7 @@ pub mod flood;
 mod tally;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -22,10 +22,13 @@ use super::session::{COMMAND_LIMIT, OnNodes, RunError, Session, text_at};
 use crate::bench::api::client::{ALPN, Endpoint};
 use crate::clock;
 use crate::cluster::{API_PORT, NodeState};
+use flood::Target;
 use tally::{Counts, Round};
 
 pub const NAMESPACE: &str = "testbed-greedy";
-pub const ACCOUNT: &str = "greedy";
+/// One user's lists would keep its watches from opening, and its unread watches would leave its lists no memory.
+pub const LISTER: &str = "lister";
+pub const WATCHER: &str = "watcher";
 /// Longer than the longest run.
 const TOKEN_LIFETIME: &str = "720h";
 /// The ConfigMaps that it reads have about 50 kB each.
@@ -35,18 +38,23 @@ const ROUND_LENGTH: Duration = Duration::from_secs(10);
 
 pub struct GreedyClient {
     tls: Arc<rustls::ClientConfig>,
-    token: String,
+    lister_token: String,
+    watcher_token: String,
     rounds: Mutex<Vec<Round>>,
 }
 
 impl GreedyClient {
-    /// Creates the account, and the objects that it reads.
+    /// Creates the accounts, and the objects that it reads.
     pub fn install(session: &Session) -> Result<GreedyClient, RunError> {
         session.note("preparing the greedy client".to_owned());
         session.skein(&["apply", "-f", "-"], manifests().as_bytes(), COMMAND_LIMIT)?;
 
-        let args = ["create", "token", ACCOUNT, "-n", NAMESPACE, "--duration", TOKEN_LIFETIME];
-        let token = session.skein(&args, b"", COMMAND_LIMIT)?.trim().to_owned();
+        let create_token = |account| {
+            let args = ["create", "token", account, "-n", NAMESPACE, "--duration", TOKEN_LIFETIME];
+            session.skein(&args, b"", COMMAND_LIMIT).map(|token| token.trim().to_owned())
+        };
+        let lister_token = create_token(LISTER)?;
+        let watcher_token = create_token(WATCHER)?;
 
         let root_map = session.wait("the cluster's root certificate", COMMAND_LIMIT, || {
             let args = ["get", "configmap", "kube-root-ca.crt", "-n", NAMESPACE];
@@ -54,7 +62,7 @@ impl GreedyClient {
         })?;
         let tls = tls_config(text_at(&root_map, "/data/ca.crt"))?;
 
-        Ok(GreedyClient { tls: Arc::new(tls), token, rounds: Mutex::default() })
+        Ok(GreedyClient { tls: Arc::new(tls), lister_token, watcher_token, rounds: Mutex::default() })
     }
 
     /// Floods the nodes for `duration`, or until `stop` is set.
@@ -82,14 +90,18 @@ impl GreedyClient {
         let mut nodes = session.cluster.nodes();
         nodes.retain(|node| node.state == NodeState::Running);
 
-        let endpoints = nodes.iter().map(|node| Endpoint {
-            address: SocketAddr::from((node.address, API_PORT)),
+        let endpoint = |address: Ipv4Addr, token: &str| Endpoint {
+            address: SocketAddr::from((address, API_PORT)),
             tls: self.tls.clone(),
-            authorization: Some(format!("Bearer {}", self.token)),
+            authorization: Some(format!("Bearer {token}")),
+        };
+        let targets = nodes.iter().map(|node| Target {
+            lister: endpoint(node.address, &self.lister_token),
+            watcher: endpoint(node.address, &self.watcher_token),
         });
-        let endpoints: Vec<Endpoint> = endpoints.collect();
+        let targets: Vec<Target> = targets.collect();
         let counts: Vec<Counts> =
-            session.cluster.outside().within(move || flood::run(&endpoints, is_over))??;
+            session.cluster.outside().within(move || flood::run(&targets, is_over))??;
 
         Ok(Round { at_ms, nodes: nodes.into_iter().map(|node| node.name).zip(counts).collect() })
     }
@@ -104,15 +116,16 @@ impl GreedyClient {
 
 pub fn manifests() -> String {
     let metadata = |name: &str| json!({"name": name, "namespace": NAMESPACE});
-    let mut objects = vec![
-        json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}}),
-        json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata(ACCOUNT)}),
-        json!({
-            "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding", "metadata": metadata(ACCOUNT),
+    let mut objects = vec![json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}})];
+
+    for account in [LISTER, WATCHER] {
+        objects.push(json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata(account)}));
+        objects.push(json!({
+            "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding", "metadata": metadata(account),
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"},
-            "subjects": [{"kind": "ServiceAccount", "name": ACCOUNT, "namespace": NAMESPACE}],
-        }),
-    ];
+            "subjects": [{"kind": "ServiceAccount", "name": account, "namespace": NAMESPACE}],
+        }));
+    }
 
     let data: Value = (0..KEYS_PER_MAP).map(|number| (format!("key{number}"), json!("value"))).collect();
     for number in 0..MAP_COUNT {

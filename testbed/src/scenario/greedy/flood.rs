@@ -16,7 +16,6 @@ const REQUESTS_PER_CONNECTION: usize = 100;
 /// For each node. Together, they carry more lists than a node lets one user queue.
 const LIST_CONNECTIONS: usize = 6;
 const WATCH_CONNECTIONS: usize = 10;
-const LIST_DELAY: Duration = Duration::from_secs(2);
 /// The node decodes every object and selects none, so a list costs it far more than the client.
 const LIST_QUERY: &str = "fieldSelector=metadata.name%21%3Dabsent&labelSelector=absent";
 /// Keeps the client from spinning on a node that fails at once, such as one with a wrong clock.
@@ -25,20 +24,31 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 type SharedCounts = Arc<Mutex<Counts>>;
 
+/// One node, with the credentials of each account.
+pub struct Target {
+    pub lister: Endpoint,
+    pub watcher: Endpoint,
+}
+
 #[derive(Clone, Copy)]
 enum Verb {
     List,
     Watch,
 }
 
-/// Floods the endpoints until `is_over`, and returns the counts of each. All tasks and connections end with it.
-pub fn run(endpoints: &[Endpoint], is_over: impl Fn() -> bool) -> io::Result<Vec<Counts>> {
+/// Floods the targets until `is_over`, and returns the counts of each. All tasks and connections end with it.
+pub fn run(targets: &[Target], is_over: impl Fn() -> bool) -> io::Result<Vec<Counts>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let all_counts: Vec<SharedCounts> = endpoints.iter().map(|_| SharedCounts::default()).collect();
+    let all_counts: Vec<SharedCounts> = targets.iter().map(|_| SharedCounts::default()).collect();
 
     runtime.block_on(async {
-        for (endpoint, counts) in endpoints.iter().zip(&all_counts) {
-            clock::spawn(flood(endpoint.clone(), counts.clone()));
+        for (target, counts) in targets.iter().zip(&all_counts) {
+            for _ in 0..LIST_CONNECTIONS {
+                clock::spawn(fill_connection(target.lister.clone(), Verb::List, counts.clone()));
+            }
+            for _ in 0..WATCH_CONNECTIONS {
+                clock::spawn(fill_connection(target.watcher.clone(), Verb::Watch, counts.clone()));
+            }
         }
 
         while !is_over() {
@@ -47,18 +57,6 @@ pub fn run(endpoints: &[Endpoint], is_over: impl Fn() -> bool) -> io::Result<Vec
     });
 
     Ok(all_counts.iter().map(|counts| counts.lock().clone()).collect())
-}
-
-async fn flood(endpoint: Endpoint, counts: SharedCounts) {
-    for _ in 0..WATCH_CONNECTIONS {
-        clock::spawn(fill_connection(endpoint.clone(), Verb::Watch, counts.clone()));
-    }
-
-    // A user's requests share one queue, in which the lists would keep the watches from opening.
-    tokio::time::sleep(LIST_DELAY).await;
-    for _ in 0..LIST_CONNECTIONS {
-        clock::spawn(fill_connection(endpoint.clone(), Verb::List, counts.clone()));
-    }
 }
 
 async fn fill_connection(endpoint: Endpoint, verb: Verb, counts: SharedCounts) {

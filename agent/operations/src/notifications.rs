@@ -156,7 +156,7 @@ impl<'a> Driver<'a> {
     /// Makes a plan and carries it out. Returns when the next one is due.
     async fn step(&mut self, view: &View, list: &[Diagnosis]) -> u64 {
         let now = Now { monotonic_ms: clock::millis(), wall: clock::agreed() };
-        let plan = self.planner.plan(view, &observations::of(view, list), now);
+        let plan = self.planner.plan(view, &observations::of(view, list, now.wall), now);
         for delivery in plan.deliveries {
             self.deliveries.push(deliver(self.objects, delivery).boxed());
         }

@@ -67,7 +67,7 @@ impl Usage<'_> {
         }
 
         let Some(certificate) = reader.certificate(namespace, secret) else { return Vec::new() };
-        let mut causes = Vec::from_iter(self.content_cause(&certificate));
+        let mut causes = Vec::from_iter(self.content_cause(reader, &certificate));
         causes.extend(
             certificate.validity.and_then(|validity| expiry_cause(reader, namespace, secret, validity)),
         );
@@ -76,11 +76,21 @@ impl Usage<'_> {
         causes.into_iter().map(|cause| cause.at_most_degraded().via(link.clone())).collect()
     }
 
-    fn content_cause(&self, certificate: &Certificate) -> Option<Cause> {
+    fn content_cause(&self, reader: &Reader<'_>, certificate: &Certificate) -> Option<Cause> {
         let secret = self.secret;
         if let Some(error) = &certificate.error {
             let message = format!("The certificate in Secret {secret} cannot be served: {error}");
             return Some(Cause::degraded("UnusableCertificate", &message).remedy("Replace the Secret"));
+        }
+
+        if let Some((start, _)) = certificate.validity.filter(|(start, _)| *start > reader.now()) {
+            let message = format!(
+                "The certificate in Secret {secret} is not valid before {}",
+                duration::rfc3339(start)
+            );
+            return Some(
+                Cause::degraded("CertificateNotYetValid", &message).remedy("Check the issuer's clock"),
+            );
         }
 
         let host = self.hosts.iter().find(|host| !covers(&certificate.names, host))?;

@@ -2,6 +2,7 @@
 //!
 //! It finds no root cause, and quotes the evidence instead.
 
+use api::containers::lifecycle;
 use api::skein_v1::Health;
 use api::typed::{AnyObject, Condition, ConditionStatus};
 use api::{Kind, Object};
@@ -42,7 +43,8 @@ const BAD_ENDINGS: [&str; 11] = [
     "Problem",
 ];
 /// The conditions that the rules of the built-in kinds interpret, and that are false in ordinary operation.
-const INTERPRETED: [&str; 4] = ["Ready", "ContainersReady", "Available", api::ingress::READY];
+const INTERPRETED: [&str; 5] =
+    ["Ready", "ContainersReady", "Available", api::ingress::READY, lifecycle::HEALTHY];
 /// How long finalizers may delay a deletion.
 const DELETION_SECONDS: i64 = 600;
 

@@ -2,8 +2,10 @@
 
 use api::Object;
 use api::cron::{self, Schedule};
+use api::skein_v1::Health;
 use api::typed::ConditionStatus::True;
 use api::typed::{ConcurrencyPolicy, CronJob, Job};
+use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 use crate::finding::{Cause, Finding, link, softened, worst};
@@ -11,8 +13,8 @@ use crate::reader::{Reader, condition};
 use crate::summary::Summary;
 use crate::workloads::{pod_causes, refusal};
 
-/// A Job blocks its CronJob once this many runs have been skipped for it.
-const MIN_SKIPPED_RUNS: usize = 3;
+/// A CronJob fails once this many runs have been skipped for one Job, or have begun without a success.
+const MIN_MISSED_RUNS: usize = 3;
 /// The most earlier Jobs whose durations are read.
 const MAX_COMPARED_JOBS: usize = 10;
 
@@ -50,11 +52,57 @@ pub fn examine(reader: &Reader<'_>, job: &Object) -> Finding {
 }
 
 pub fn examine_cron_job(reader: &Reader<'_>, cron_job: &Object) -> Finding {
-    let namespace = cron_job.namespace();
     if CronJob::of(cron_job).spec().suspend() == Some(true) {
         return Finding::healthy("Suspended");
     }
 
+    let finding = examine_last_jobs(reader, cron_job);
+    match missing_success(cron_job) {
+        Some(cause) if finding.causes.is_empty() => Finding::new("no recent run has succeeded", [cause]),
+        _ => finding,
+    }
+}
+
+/// The times of a CronJob's runs after this one.
+fn runs_after(cron_job: &Object, time: Timestamp) -> Option<impl Iterator<Item = Timestamp>> {
+    let spec = CronJob::of(cron_job).spec();
+    let schedule = Schedule::parse(spec.schedule()).ok()?;
+    let zone = spec.time_zone().and_then(cron::zone).unwrap_or(TimeZone::UTC);
+
+    Some(std::iter::successors(Some(time), move |time| schedule.next(*time, &zone)).skip(1))
+}
+
+/// The cause if several runs have begun since the last success, and their Jobs are gone or were replaced.
+fn missing_success(cron_job: &Object) -> Option<Cause> {
+    let spec = CronJob::of(cron_job).spec();
+    let status = CronJob::of(cron_job).status();
+    let created = cron_job.meta().creation_timestamp().timestamp();
+    let rescheduled = cron_job.annotation(cron::SINCE).and_then(|text| text.parse().ok());
+    let since = status.last_successful_time().timestamp().max(created).max(rescheduled)?;
+
+    if runs_after(cron_job, since)?.nth(MIN_MISSED_RUNS - 1)? > status.last_schedule_time().timestamp()? {
+        return None;
+    }
+
+    let is_replaced = matches!(spec.concurrency_policy(), ConcurrencyPolicy::Replace);
+    let remedy = if is_replaced {
+        "Each Job is replaced by the next: check that it can finish in time"
+    } else {
+        "Its Jobs are deleted too soon to tell why: raise failedJobsHistoryLimit or ttlSecondsAfterFinished"
+    };
+
+    let health = match spec.job_template().spec().ttl_seconds_after_finished() {
+        // A success may go unrecorded.
+        Some(0) => Health::Unknown,
+        // This may be the first run after a suspension.
+        _ if !is_replaced && !status.active().is_empty() => Health::Progressing,
+        _ => Health::Failing,
+    };
+    Some(Cause::new(health, "NoSuccessfulRun", &format!("No run has succeeded since {since}")).remedy(remedy))
+}
+
+fn examine_last_jobs(reader: &Reader<'_>, cron_job: &Object) -> Finding {
+    let namespace = cron_job.namespace();
     let Some(jobs) = reader.index(Job::KIND, namespace) else {
         return Finding::new("Scheduled", [Cause::forbidden(Job::KIND, namespace, "")]);
     };
@@ -97,10 +145,7 @@ fn blockage(reader: &Reader<'_>, cron_job: &Object, job: &Object, all_jobs: &[&S
     }
 
     let started = job.meta().creation_timestamp().timestamp()?;
-    let schedule = Schedule::parse(spec.schedule()).ok()?;
-    let zone = spec.time_zone().and_then(cron::zone).unwrap_or(TimeZone::UTC);
-    let mut runs = std::iter::successors(Some(started), |time| schedule.next(*time, &zone));
-    if runs.nth(MIN_SKIPPED_RUNS)? > reader.now() {
+    if runs_after(cron_job, started)?.nth(MIN_MISSED_RUNS - 1)? > reader.now() {
         return None;
     }
 

@@ -33,7 +33,7 @@ pub fn is_suspect(reader: &Reader<'_>, namespace: &str, summary: &Summary) -> bo
         || reader.is_node_unready(&pod.node)
         || configuration::is_account_missing(reader, namespace, &pod.service_account)
         || pod.claims.iter().any(|claim| claims::obstacle(reader, namespace, claim).is_some())
-        || reader.is_within(containers::RESTART_WINDOW_SECONDS, pod.last_exit)
+        || reader.is_within(containers::RESTART_WINDOW_SECONDS, pod.last_restart)
         || summary.is_suspect
         || warnings::is_suspect(reader, namespace, &summary.uid);
 
@@ -52,7 +52,7 @@ pub fn causes_of_all<'a>(
         // Ready pods have no symptom, so one that has settled must not stand for one that has not.
         let evidence = (
             summary.is_suspect,
-            reader.is_within(containers::STABLE_AFTER_SECONDS, summary.pod.last_exit),
+            reader.is_within(containers::STABLE_AFTER_SECONDS, summary.pod.last_restart),
             warnings::is_suspect(reader, namespace, &summary.uid),
         );
         let evidence = summary.pod.is_ready.then_some(evidence);
@@ -323,7 +323,7 @@ fn unreadiness_cause(reader: &Reader<'_>, pod: &Object) -> Cause {
     // A failure before the sandbox exists is reported only as an event.
     if fields.status().pod_ip().is_empty()
         && let Some(event) = reader.events(pod).into_iter().find(|event| event.is_warning)
-        && !matches!(event.reason.as_str(), "FailedScheduling" | "TokenUnavailable")
+        && matches!(event.reason.as_str(), "FailedCreatePodSandBox" | "NodeHasDiskPressure" | "Failed")
     {
         return Cause::failing(&event.reason, &format!("The pod cannot start: {}", event.message));
     }

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Arc;
 
+use api::containers::lifecycle;
 use api::skein_v1::diagnosed_kinds;
-use api::typed::{ConditionStatus, Pod, PodPhase, Secret};
+use api::typed::{ConditionStatus, ContainerStatus, Pod, PodPhase, Secret};
 use api::{Kind, Object};
 use control::directory::claim_name;
 use jiff::Timestamp;
@@ -38,8 +39,8 @@ pub(crate) struct PodSummary {
     pub is_ready: bool,
     pub has_ended: bool,
     pub has_succeeded: bool,
-    /// When the last of its containers that have been restarted exited.
-    pub last_exit: Option<Timestamp>,
+    /// When the last of its containers that have been restarted exited, or started again.
+    pub last_restart: Option<Timestamp>,
     /// Pods of one controller with the same symptom have the same cause.
     pub symptom: String,
 }
@@ -60,7 +61,7 @@ impl Summary {
             is_deleting: object.is_deleting(),
             is_suspect: match kind.id() {
                 Secret::ID => Secret::of(object).type_() == TLS_SECRET_TYPE,
-                Pod::ID => !evidence::foreign_conditions(object).is_empty(),
+                Pod::ID => is_unhealthy(object) || !evidence::foreign_conditions(object).is_empty(),
                 _ => evidence::is_suspect(object),
             },
             pod: if kind == Pod::KIND { PodSummary::of(object) } else { PodSummary::default() },
@@ -81,7 +82,7 @@ impl PodSummary {
             conditions.any(|entry| entry.type_() == "Ready" && entry.status() == ConditionStatus::True);
 
         let containers = status.init_container_statuses().chain(status.container_statuses());
-        let exits = containers.filter_map(|entry| entry.last_state().terminated().finished_at().timestamp());
+        let restarts = containers.filter_map(last_restart);
 
         PodSummary {
             node: pod.spec().node_name().into(),
@@ -90,10 +91,21 @@ impl PodSummary {
             is_ready,
             has_ended: pod.has_ended(),
             has_succeeded: status.phase() == PodPhase::Succeeded,
-            last_exit: exits.max(),
+            last_restart: restarts.max(),
             symptom: if is_ready { String::new() } else { symptom(pod) },
         }
     }
+}
+
+/// The back-off between an exit and the next start can last minutes, so the later of the two counts.
+pub(crate) fn last_restart(status: ContainerStatus<'_>) -> Option<Timestamp> {
+    let exit = status.last_state().terminated().finished_at().timestamp()?;
+    Some(exit).max(status.state().running().started_at().timestamp())
+}
+
+/// Whether the health check of a Docker-style container has failed often enough. One that is starting has not.
+pub(crate) fn is_unhealthy(pod: &Object) -> bool {
+    lifecycle::health(pod).is_some_and(|health| health.status == "unhealthy")
 }
 
 fn symptom(pod: Pod<'_>) -> String {

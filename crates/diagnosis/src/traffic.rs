@@ -9,6 +9,8 @@ use crate::reader::Reader;
 
 /// This many failures in a row count until a request succeeds.
 const MIN_FAILURES: u32 = 3;
+/// How long they are a fault without another request.
+const STREAK_MS: u64 = 300_000;
 /// How long fewer failures are a fault. That is enough to try a request and ask why, and too short for a notification.
 const SINGLE_FAILURE_MS: u64 = 30_000;
 /// How long failures count although other requests succeed.
@@ -46,13 +48,18 @@ fn health(outcomes: &Outcomes, last_success_ms_ago: Option<u64>) -> Health {
     let has_streak = outcomes.streak >= MIN_FAILURES;
     let fails_often = outcomes.failures >= MIN_FAILURES && outcomes.failures * 2 >= outcomes.requests;
 
-    match last_success_ms_ago {
-        None if has_streak || failure_ms_ago < SINGLE_FAILURE_MS => Health::Failing,
-        None => Health::Unknown,
-        Some(success_ms_ago) if has_streak && failure_ms_ago < success_ms_ago => Health::Degraded,
-        Some(_) if fails_often && failure_ms_ago < MIXED_RESULTS_MS => Health::Degraded,
-        Some(_) => Health::Healthy,
+    let is_newest = last_success_ms_ago.is_none_or(|success_ms_ago| failure_ms_ago < success_ms_ago);
+    let works_in_part = last_success_ms_ago.is_some_and(|success_ms_ago| success_ms_ago < STREAK_MS);
+
+    if is_newest && (has_streak || !works_in_part && outcomes.streak == outcomes.requests) {
+        let lifetime_ms = if has_streak { STREAK_MS } else { SINGLE_FAILURE_MS };
+        let fault = if works_in_part { Health::Degraded } else { Health::Failing };
+
+        // Without further requests, nothing shows that it works again.
+        return if failure_ms_ago < lifetime_ms { fault } else { Health::Unknown };
     }
+
+    if fails_often && failure_ms_ago < MIXED_RESULTS_MS { Health::Degraded } else { Health::Healthy }
 }
 
 fn remedy(status: u16) -> &'static str {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// Older outcomes say nothing about the present.
+/// After this long without a request, the next one starts a new history.
 const MAX_AGE: Duration = Duration::from_secs(300);
 const FIRST_SERVER_ERROR: u16 = 500;
 
@@ -52,7 +52,7 @@ impl History {
     }
 
     pub fn recent(&self, now: Instant) -> Option<Outcomes> {
-        if self.is_outdated(now) {
+        if self.requests == 0 {
             return None;
         }
 
@@ -78,7 +78,7 @@ mod tests {
     use crate::clock;
 
     #[test]
-    fn only_the_last_requests_count_and_a_pause_forgets_them() {
+    fn only_the_last_requests_count_and_one_after_a_pause_starts_anew() {
         let start = clock::now();
         let mut history = History::default();
         for status in [[502; 20].as_slice(), &[404, 503, 504]].concat() {
@@ -90,7 +90,7 @@ mod tests {
         assert_eq!((outcomes.status, outcomes.last_failure_ms_ago), (504, Some(1_000)));
 
         let later = start + MAX_AGE * 2;
-        assert_eq!(history.recent(later), None);
+        assert_eq!(history.recent(later).unwrap().streak, 2);
         history.record(200, later);
         assert_eq!(
             history.recent(later).map(|outcomes| (outcomes.requests, outcomes.failures)),

@@ -29,7 +29,7 @@ pub fn totals() -> BTreeMap<String, Totals> {
     counters().iter().filter_map(|counter| Some((counter.owner.clone(), (*counter.totals.lock())?))).collect()
 }
 
-/// The outcomes of the objects that have lately sent a request to a backend, by `NAMESPACE/NAME`.
+/// The outcomes of the objects that have sent a request to a backend, by `NAMESPACE/NAME`.
 pub fn recent_outcomes() -> BTreeMap<String, Outcomes> {
     let now = clock::now();
     let entry = |counter: &Arc<Counter>| Some((counter.owner.clone(), counter.history.lock().recent(now)?));

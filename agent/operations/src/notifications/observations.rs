@@ -3,12 +3,16 @@
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent_cluster::store;
 use api::containers::{ATTACHED, CONTAINER};
-use api::skein_v1::{CLUSTER_KIND, ClusterPart, Diagnosis, Health, ObjectRef, RootCause, Severity};
+use api::skein_v1::{
+    CLUSTER_KIND, ChainLink, ClusterPart, Diagnosis, Health, ObjectRef, RootCause, Severity,
+};
 use api::typed::{PersistentVolume, Pod};
+use jiff::Timestamp;
 use raft_store::View;
 
 use super::alert::{Alert, AlertId, AlertName, Observation, Observations, one_line};
@@ -21,6 +25,7 @@ const MAX_PER_NAMESPACE: usize = 50;
 const MAX_NAMED_EFFECTS: usize = 5;
 /// Whoever starts a container notices if it exits this early.
 const EARLY_EXIT_SECONDS: i64 = 60;
+const SLOW_START_SECONDS: i64 = 240;
 
 /// The causes that [`basic_alerts`] announces, if they are the entry's own.
 const NODE_REASONS: [&str; 4] = ["NodeDown", "AgentDown", "NodeUnfit", "CannotStartPods"];
@@ -34,7 +39,10 @@ const VOLUME_REASONS: [&str; 7] = [
     "VolumeUnverified",
 ];
 
-pub fn of(view: &View, list: &[Diagnosis]) -> Observations {
+/// The subject of an explained alert. The most severe sorts first.
+type Effect<'a> = (Reverse<Option<Severity>>, &'a str);
+
+pub fn of(view: &View, list: &[Diagnosis], now: Timestamp) -> Observations {
     let announced = announced(view);
     let mut observations = Observations::new();
 
@@ -52,8 +60,9 @@ pub fn of(view: &View, list: &[Diagnosis]) -> Observations {
 
             let count = counts.entry(&entry.object.namespace).or_default();
             *count += 1;
-            let must_wait =
+            let is_surplus =
                 *count > MAX_PER_NAMESPACE && !id.name.is_basic() && !entry.object.namespace.is_empty();
+            let must_wait = is_surplus || may_be_starting(view, cause, now);
             observations.insert(id, if must_wait { Observation::Undecided } else { observation });
         }
     }
@@ -119,6 +128,18 @@ fn is_seen_by_its_user(view: &View, entry: &Diagnosis) -> bool {
         && (was_early || pod.annotation(ATTACHED).is_some())
 }
 
+/// A slow program without a startup probe fails its readiness probe in every ordinary rollout.
+fn may_be_starting(view: &View, cause: &RootCause, now: Timestamp) -> bool {
+    let Some(ChainLink { object, .. }) = cause.chain.last() else { return false };
+    if cause.reason != "ReadinessProbeFails" {
+        return false;
+    }
+
+    let pod = store::get(view, Pod::KIND, &object.namespace, &object.name);
+    let started = pod.and_then(|pod| Pod::of(&pod).status().start_time().timestamp());
+    started.is_some_and(|started| now.duration_since(started).as_secs() < SLOW_START_SECONDS)
+}
+
 /// `None` if a cause is intended, or has a basic alert among `observations`.
 fn observe(
     entry: &Diagnosis,
@@ -182,7 +203,7 @@ fn alert_name(object: &ObjectRef, reason: &str) -> Option<AlertName> {
 /// Links each alert to that of its cause, whose summary then names what it affects.
 fn add_explanations(observations: &mut Observations, list: &[Diagnosis]) {
     let explanations = explanations(observations, list);
-    let mut effects: BTreeMap<&AlertId, BTreeSet<&str>> = BTreeMap::new();
+    let mut effects: BTreeMap<&AlertId, BTreeSet<Effect<'_>>> = BTreeMap::new();
 
     for (id, cause_id) in &explanations {
         if let Some(Observation::Unsteady { explained_by, .. }) = observations.get_mut(id) {
@@ -194,13 +215,14 @@ fn add_explanations(observations: &mut Observations, list: &[Diagnosis]) {
         if let Some(root) = chain.last()
             && !id.subject.starts_with("cluster/")
         {
-            effects.entry(root).or_default().insert(&id.subject);
+            let severity = observations.get(id).and_then(Observation::alert).and_then(|alert| alert.severity);
+            effects.entry(root).or_default().insert((Reverse(severity), &id.subject));
         }
     }
 
     for (id, subjects) in effects {
         let Some(alert) = observations.get_mut(id).and_then(Observation::alert_mut) else { continue };
-        let named: Vec<&str> = subjects.iter().copied().take(MAX_NAMED_EFFECTS).collect();
+        let named: Vec<&str> = subjects.iter().map(|(_, subject)| *subject).take(MAX_NAMED_EFFECTS).collect();
         let rest = match subjects.len() - named.len() {
             0 => String::new(),
             count => format!(" and {count} more"),
@@ -210,7 +232,7 @@ fn add_explanations(observations: &mut Observations, list: &[Diagnosis]) {
     }
 }
 
-/// For each unsteady alert whose causes all have an alert that is as severe, the alert of the first.
+/// For each unsteady alert whose worst causes all have an alert that is as severe, the alert of the first.
 fn explanations(observations: &Observations, list: &[Diagnosis]) -> BTreeMap<AlertId, AlertId> {
     let mut by_subject: BTreeMap<&str, Vec<&Alert>> = BTreeMap::new();
     for alert in observations.values().filter_map(Observation::alert) {
@@ -244,7 +266,7 @@ fn explanations(observations: &Observations, list: &[Diagnosis]) -> BTreeMap<Ale
     for entry in list {
         let own_alerts = by_subject.get(entry.object.path().as_str()).into_iter().flatten();
         for own in own_alerts.filter(|alert| !alert.id.name.is_basic()) {
-            let faults = entry.causes.iter().filter(|cause| cause.health.is_fault());
+            let faults = entry.causes.iter().filter(|cause| cause.health == entry.health);
             let causes: Option<Vec<AlertId>> = faults.map(|cause| explain(own, cause)).collect();
 
             if let Some(first) = causes.into_iter().flatten().next() {

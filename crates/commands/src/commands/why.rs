@@ -197,6 +197,10 @@ async fn fetch<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Co
 /// Replaces the list of all kinds, most of which cannot fail.
 fn with_usual_kinds(error: CommandError) -> CommandError {
     match error {
+        CommandError::UnknownKind { word, .. } if word == CLUSTER_RESOURCE => {
+            let names = ClusterPart::ALL.map(ClusterPart::name).join(", ");
+            CommandError::Failed(format!("name a part of the cluster as cluster/PART, with one of: {names}"))
+        }
         CommandError::UnknownKind { word, .. } => CommandError::Failed(format!(
             "unknown kind \"{word}\": name a kind such as {USUAL_KINDS}, or omit the resource to list the problems of the namespace"
         )),

@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use super::configuration;
 use crate::finding::{Cause, missing_link};
 use crate::reader::Reader;
+use crate::summary::{is_unhealthy, last_restart};
 
 /// A container that keeps crashing counts as recovered once it has run for this long.
 pub const STABLE_AFTER_SECONDS: i64 = 60;
@@ -147,7 +148,7 @@ impl Subject<'_> {
         } else if exit.reason() == "ContainerCannotRun" {
             Cause::failing("CommandCannotRun", &format!("{title} cannot run its command: {}", exit.message()))
                 .remedy("Check that the command exists in the image, is executable, and fits the node's architecture")
-        } else if let Some(cause) = self.probe_kill(exit) {
+        } else if let Some(cause) = self.hook_kill(exit).or_else(|| self.probe_kill(exit)) {
             cause
         } else if code == 0 {
             Cause::failing(
@@ -221,11 +222,41 @@ impl Subject<'_> {
         if lifecycle::is_paused(self.pod) {
             return None;
         }
+        if is_unhealthy(self.pod) {
+            return Some(self.health_check_cause());
+        }
         if self.status.ready() {
             return self.restart_cause();
         }
 
         Some(self.unready_cause(started)?.with_log(self.pod, self.spec.name(), false))
+    }
+
+    /// The check's output is in the pod's status, and stays there.
+    fn health_check_cause(&self) -> Cause {
+        let remedy =
+            format!("'skein inspect -n {} {}' shows its output", self.pod.namespace(), self.pod.name());
+
+        Cause::failing("HealthCheckFails", &format!("{} fails its health check", self.title()))
+            .remedy(&remedy)
+            .with_log(self.pod, self.spec.name(), false)
+    }
+
+    /// The cause if the node has killed this run because its postStart hook failed.
+    fn hook_kill(&self, exit: ContainerStateTerminated<'_>) -> Option<Cause> {
+        if !self.spec.lifecycle().post_start().exists() {
+            return None;
+        }
+
+        let started = exit.started_at().timestamp();
+        let mut events = self.reader.events(self.pod).into_iter();
+        let event = events.find(|event| event.reason == "FailedPostStartHook" && event.time >= started)?;
+
+        let mut message = format!("{} is killed because its postStart hook fails", self.title());
+        if self.reader.may_quote_output() {
+            message.push_str(&format!(": {}", event.message));
+        }
+        Some(Cause::failing("PostStartHookFails", &message).remedy("Correct the hook's command or request"))
     }
 
     fn initializing_cause(&self) -> Cause {
@@ -249,7 +280,7 @@ impl Subject<'_> {
             exit.reason() == "OOMKilled" || (exit.reason() == "Error" && !KILLED.contains(&exit.exit_code()));
         let is_repeating = self.restarts() >= 3
             && (STABLE_AFTER_SECONDS..RESTART_WINDOW_SECONDS).contains(&run_seconds)
-            && self.reader.is_within(RESTART_WINDOW_SECONDS, Some(finished));
+            && self.reader.is_within(RESTART_WINDOW_SECONDS, last_restart(self.status));
 
         (has_crashed && is_repeating).then(|| self.exit_cause(exit, "keeps exiting").at_most_degraded())
     }
@@ -296,7 +327,7 @@ impl Subject<'_> {
         self.restarts() >= 2
             && was_short
             && exit.reason() != "ShimLost"
-            && self.reader.is_within(STABLE_AFTER_SECONDS, finished)
+            && self.reader.is_within(STABLE_AFTER_SECONDS, last_restart(self.status))
     }
 
     fn unready_cause(&self, started: Option<Timestamp>) -> Option<Cause> {

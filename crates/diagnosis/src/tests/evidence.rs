@@ -99,6 +99,7 @@ fn proxy_errors_count_until_requests_succeed() {
         (vec![outcomes(1, 1, 5, None)], Failing),
         (vec![outcomes(1, 1, 200, None)], Unknown),
         (vec![outcomes(3, 3, 200, None)], Failing),
+        (vec![outcomes(3, 3, 900, None)], Unknown),
         (vec![outcomes(1, 1, 200, None), success_elsewhere], Healthy),
         (vec![outcomes(1, 1, 1, Some(2))], Healthy),
         (vec![outcomes(3, 3, 100, Some(200))], Degraded),
@@ -133,6 +134,65 @@ fn container_that_crashes_every_few_minutes_is_degraded() {
         cluster.set("Pod/web-1", "status.containerStatuses.0.restartCount", json!(restarts));
         assert_eq!(health(&cluster, "Deployment/web"), expected);
     }
+}
+
+#[test]
+fn crash_loop_lasts_through_a_long_back_off() {
+    let mut cluster = Cluster::site();
+    let exit = json!({"reason": "Error", "exitCode": 1, "startedAt": seconds_ago(380), "finishedAt": seconds_ago(335)});
+    cluster.set("Pod/web-1", "status.containerStatuses.0.lastState.terminated", exit);
+    cluster.set("Pod/web-1", "status.containerStatuses.0.restartCount", json!(6));
+
+    for (run_seconds, expected) in [(35, Degraded), (70, Healthy)] {
+        cluster.set(
+            "Pod/web-1",
+            "status.containerStatuses.0.state.running.startedAt",
+            json!(seconds_ago(run_seconds)),
+        );
+        assert_eq!(health(&cluster, "Deployment/web"), expected);
+    }
+}
+
+#[test]
+fn failing_health_check_is_named_without_its_output() {
+    for (status, expected) in [("starting", Healthy), ("unhealthy", Degraded)] {
+        let mut cluster = Cluster::site();
+        let report =
+            json!({"Status": status, "FailingStreak": 3, "Log": [{"Output": "private"}]}).to_string();
+        let check = condition(api::containers::lifecycle::HEALTHY, "False", "", &report);
+        cluster.set("Pod/web-1", "status.conditions", json!([condition("Ready", "True", "", ""), check]));
+
+        let diagnosis = cluster.diagnose("Deployment/web");
+        assert_eq!(diagnosis.health, expected);
+        assert!(!json!(diagnosis).to_string().contains("private"));
+    }
+}
+
+#[test]
+fn failing_post_start_hook_is_the_cause_of_the_kill() {
+    let mut cluster = Cluster::site();
+    cluster.break_pod(crashed("Error", 137, ""));
+    cluster.set(
+        "Pod/web-1",
+        "spec.containers.0.lifecycle",
+        json!({"postStart": {"exec": {"command": ["false"]}}}),
+    );
+    cluster.warn("Pod/web-1", "FailedPostStartHook", "private");
+    cluster.expect_outage("PostStartHookFails", "private");
+
+    cluster.may_quote_output = false;
+    assert!(!json!(cluster.diagnose("Deployment/web")).to_string().contains("private"));
+}
+
+#[test]
+fn schedule_without_a_success_fails_although_its_jobs_are_gone() {
+    let mut cluster = Cluster::site();
+    let status = json!({"lastScheduleTime": seconds_ago(60)});
+    cluster.add("CronJob/dump", json!({"spec": {"schedule": "* * * * *"}, "status": status}));
+    cluster.expect("CronJob/dump", Failing, "NoSuccessfulRun", "failedJobsHistoryLimit");
+
+    cluster.set("CronJob/dump", "status.lastSuccessfulTime", json!(seconds_ago(110)));
+    assert_eq!(health(&cluster, "CronJob/dump"), Healthy);
 }
 
 #[test]

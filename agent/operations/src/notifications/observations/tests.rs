@@ -2,12 +2,12 @@
 
 use agent_cluster::store::TransactionBuilder;
 use agent_cluster::testing::Bed;
-use api::skein_v1::ChainLink;
 use control::health::{self, with_health};
-use jiff::Timestamp;
 use serde_json::json;
 
 use super::*;
+
+const NOW: Timestamp = Timestamp::constant(1_800_000_000, 0);
 
 /// `chain` has `KIND/NAME` and `KIND/NAMESPACE/NAME`, separated by spaces.
 fn entry(health: Health, reason: &str, chain: &str) -> Diagnosis {
@@ -48,7 +48,7 @@ fn describe(bed: &Bed, list: &[Diagnosis]) -> Vec<String> {
         }
     };
 
-    of(&bed.view(), list).into_iter().map(line).collect()
+    of(&bed.view(), list, NOW).into_iter().map(line).collect()
 }
 
 fn announce(bed: &mut Bed, name: AlertName, subject: &str) {
@@ -82,7 +82,7 @@ fn dead_node_explains_and_names_its_effects() {
     ];
     assert_eq!(describe(&bed, &list), expected);
 
-    let observations = of(&bed.view(), &list);
+    let observations = of(&bed.view(), &list, NOW);
     let summary = &observations.values().next().unwrap().alert().unwrap().summary;
     assert!(summary.ends_with("cannot reach it. It affects statefulset/shop/db."), "{summary}");
 }
@@ -110,7 +110,7 @@ fn timed_out_rollout_is_one_alert_with_the_cause() {
     bed.create("Deployment", json!({"metadata": {"name": "web"}, "spec": {}, "status": status}));
 
     let list = [entry(Health::Failing, "NoMatchingNode", "Deployment/default/web Pod/default/web-1")];
-    let observations = of(&bed.view(), &list);
+    let observations = of(&bed.view(), &list, NOW);
     let summaries: Vec<&str> =
         observations.values().filter_map(Observation::alert).map(|alert| alert.summary.as_str()).collect();
 
@@ -159,6 +159,19 @@ fn one_namespace_has_a_limited_number_of_alerts() {
     let mut list: Vec<Diagnosis> = (0..200).map(|number| job(format!("Job/noisy/j{number}"))).collect();
     list.push(job("Job/quiet/j".into()));
 
-    let observations = of(&Bed::new(&[]).view(), &list);
+    let observations = of(&Bed::new(&[]).view(), &list, NOW);
     assert_eq!(observations.values().filter_map(Observation::alert).count(), MAX_PER_NAMESPACE + 1);
+}
+
+#[test]
+fn slow_start_is_not_announced_at_first() {
+    let mut bed = Bed::new(&[]);
+    let list = [entry(Health::Failing, "ReadinessProbeFails", "Pod/default/web")];
+
+    for (seconds, expected) in [(100, "?"), (SLOW_START_SECONDS, "ReadinessProbeFails")] {
+        let started = Timestamp::from_second(NOW.as_second() - seconds).unwrap();
+        bed.create("Pod", json!({"metadata": {"name": "web"}, "spec": {}, "status": {"startTime": started}}));
+
+        assert_eq!(describe(&bed, &list), [format!("WorkloadUnhealthy pod/default/web {expected}")]);
+    }
 }

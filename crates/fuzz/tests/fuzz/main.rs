@@ -244,6 +244,7 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
     ("agent/storage/src/backups.rs", 1, Err("derived JSON of an authenticated member, or of restic")),
     ("agent/server/src/docker/images.rs", 1, Err("any JSON, handed on to administrators")),
     ("agent/operations/src/doctor.rs", 1, Err("derived JSON of a proven member, when an operator asks")),
+    ("agent/operations/src/problems/proxies.rs", 1, Err("derived JSON of an authenticated member")),
     ("agent/operations/src/drills.rs", 1, Err("derived JSON of an authenticated member")),
     ("agent/operations/src/drills/target.rs", 1, Err("derived JSON of an authenticated member")),
     ("agent/cluster/src/identity.rs", 2, Err("this machine's own files")),

@@ -356,7 +356,10 @@ fn other_views_have_the_same_problems(world: &World) {
 fn proxy_errors_are_evidence(world: &World) {
     let request =
         format!("wget -O- --header 'Host: protocol.mistakes.test' http://{} 2>&1", world.host(0).address());
-    expect_exit(world, 0, &format!("busybox {request}"), 1, "502");
+    // Fewer failures would count only for 30 seconds.
+    for _ in 0..3 {
+        expect_exit(world, 0, &format!("busybox {request}"), 1, "502");
+    }
 
     let why = format!("skein -n {NAMESPACE} why ingress/protocol");
     expect_exit(world, 2, &why, EXIT_FAULT, "Its requests fail with status 502");
@@ -437,13 +440,14 @@ fn viewer_learns_only_what_it_may_read(world: &World) {
     }
 
     // The same user, without the right to read logs.
-    for command in [
-        "delete rolebinding viewer",
-        "create role no-logs --verb=get,list --resource=pods,deployments,replicasets",
-        "create rolebinding no-logs --role=no-logs --user=viewer",
-    ] {
+    let rule = json!({"apiGroups": ["", "apps"], "resources": ["pods", "deployments", "replicasets"], "verbs": ["get", "list"]});
+    let metadata = json!({"name": "no-logs", "namespace": NAMESPACE});
+    let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": metadata, "rules": [rule]});
+    world.apply(0, &role);
+    for command in ["delete rolebinding viewer", "create rolebinding no-logs --role=no-logs --user=viewer"] {
         expect_success(world, 0, &format!("skein -n {NAMESPACE} {command}"));
     }
+
     let output = run("why deployment/crash", EXIT_FAULT, "exit code 7");
     assert!(!output.contains("corrupt-42"), "{output}");
 }

@@ -63,7 +63,14 @@ fn paths_of(kind: &Kind, namespace: Option<&str>) -> Vec<(String, String)> {
 /// The paths of all endpoints below /skein/v1, so that a new route is walked too.
 fn skein_endpoint_paths(namespace: &str) -> BTreeSet<String> {
     let endpoints = Endpoint::all(|parameter| if parameter == "namespace" { namespace } else { "x" });
-    let paths: BTreeSet<String> = endpoints.into_iter().map(Endpoint::path).collect();
+
+    // A diagnosis needs the right to get the resource that it names.
+    let with_real_resource = |endpoint| match endpoint {
+        Endpoint::Diagnose(namespace, _, name) => Endpoint::Diagnose(namespace, "pods", name),
+        Endpoint::DiagnoseClusterWide(_, name) => Endpoint::DiagnoseClusterWide("nodes", name),
+        other => other,
+    };
+    let paths: BTreeSet<String> = endpoints.into_iter().map(with_real_resource).map(Endpoint::path).collect();
     assert!(paths.len() > 35 && paths.contains("/skein/v1/images/pull"), "endpoints are missing: {paths:?}");
 
     paths

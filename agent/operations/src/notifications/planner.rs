@@ -123,7 +123,7 @@ impl Planner {
         plan.writes.extend(delete_orphans(view, &receivers));
 
         for receiver in &receivers {
-            // Afterwards, the receiver is told how the cluster differs from what it knows.
+            // When the silence ends, the receiver gets the changes since its last message.
             let silence = receiver.silenced_until.map(|end| end.duration_since(now.wall).as_millis());
             let silence_ms = u64::try_from(silence.unwrap_or(0)).unwrap_or(0);
             if !plan.is_due(now.monotonic_ms.saturating_add(silence_ms), now) {

@@ -20,7 +20,7 @@ use receiver::{Behavior, Receiver};
 
 /// Part of every URL and token.
 const SECRET: &str = "hunter2";
-/// A crash must last a minute, and another leader starts to count anew.
+/// A crash must last a minute, and a new leader restarts that timer.
 const CRASH_TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

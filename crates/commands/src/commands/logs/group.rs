@@ -152,7 +152,11 @@ fn latest_run(pod: &Object, container: &str) -> Option<String> {
 
     // During a back-off, the ID is still that of the run that has ended.
     let has_log = waiting.is_null() || waiting["reason"] == "CrashLoopBackOff";
-    status["containerID"].as_str().filter(|_| has_log).map(String::from)
+    if !has_log {
+        return None;
+    }
+
+    status["containerID"].as_str().map(String::from)
 }
 
 #[cfg(test)]

@@ -19,6 +19,9 @@ const OTHER_LISTS: [&str; 13] = [
     "why",
 ];
 
+/// Commands that print a report that scripts read.
+const REPORTS: [&str; 4] = ["auth whoami", "info", "network check", "version"];
+
 /// A flag takes a time if its name or that of its value has one of these words.
 const TIME_WORDS: [&str; 13] = [
     "after", "age", "delay", "duration", "every", "interval", "period", "seconds", "since", "time",
@@ -72,9 +75,9 @@ fn takes_a_time(flag: &Arg) -> bool {
 }
 
 #[test]
-fn every_list_can_be_printed_as_json() {
+fn every_list_and_report_can_be_printed_as_json() {
     let commands = runnable_commands();
-    for path in OTHER_LISTS {
+    for path in OTHER_LISTS.into_iter().chain(REPORTS) {
         assert!(commands.iter().any(|(known, _)| known == path), "{path} is no command");
     }
 
@@ -83,9 +86,10 @@ fn every_list_can_be_printed_as_json() {
         let about = command.get_about().map(ToString::to_string).unwrap_or_default();
         let is_list =
             about.starts_with("List ") || path.ends_with(" ls") || OTHER_LISTS.contains(&path.as_str());
+        let needs_json = is_list || REPORTS.contains(&path.as_str());
 
         let flag = command.get_arguments().find(|flag| flag.get_long() == Some("output"));
-        if is_list && !flag.is_some_and(|flag| flag.get_short() == Some('o') && accepts(flag, "json")) {
+        if needs_json && !flag.is_some_and(|flag| flag.get_short() == Some('o') && accepts(flag, "json")) {
             lacking.push(path.as_str());
         }
     }

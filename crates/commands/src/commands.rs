@@ -86,7 +86,7 @@ enum Command {
     #[command(subcommand)]
     Notifications(cluster::notifications::Notifications),
     /// Show a summary of the cluster's nodes, pods and images.
-    Info,
+    Info(listing::ListOutput),
     /// Open the web console, served on this machine with your own rights.
     Console(console::Console),
     /// Manage nodes.
@@ -269,8 +269,10 @@ enum Command {
     /// Print the version and commit of this binary.
     Version {
         /// Output format: 'json' or a Go template, such as '{{.Client.Version}}' or '{{.Server.Version}}'.
-        #[arg(short, long)]
+        #[arg(short, long, conflicts_with = "output")]
         format: Option<String>,
+        #[command(flatten)]
+        output: listing::ListOutput,
     },
 }
 
@@ -342,7 +344,7 @@ async fn dispatch(client: Client, command: Command) -> Result<ExitCode, CommandE
         Command::Apply(apply) => apply.run(&client).await?,
         Command::Diff(diff) => return Ok(diff.run(&client).await),
         Command::Explain(explain) => explain.run(&client).await?,
-        Command::Info => docker::info::run(&client).await?,
+        Command::Info(output) => docker::info::run(&client, output).await?,
         Command::Console(console) => console.run(&client).await?,
         Command::Taint(taint) => taint.run(&client).await?,
         Command::Auth(auth) => return auth.run(&client).await,
@@ -414,8 +416,10 @@ async fn dispatch(client: Client, command: Command) -> Result<ExitCode, CommandE
         Command::Rmi(rmi) => rmi.run(&client).await?,
         Command::Completion(completion) => completion.run()?,
         Command::Man(man) => man.run()?,
-        Command::Version { format: None } => println!("{}", version()),
-        Command::Version { format: Some(format) } => docker::info::print_versions(&client, &format).await?,
+        Command::Version { format: None, output } => output.print(&version_document(), || version() + "\n"),
+        Command::Version { format: Some(format), .. } => {
+            docker::info::print_versions(&client, &format).await?
+        }
     }
 
     Ok(ExitCode::SUCCESS)
@@ -429,6 +433,15 @@ fn version() -> String {
         crate::platform::current().supported_clusters(),
         crate::binary::current().commit.unwrap_or("unknown")
     )
+}
+
+/// Like [`version`], it needs no cluster.
+fn version_document() -> serde_json::Value {
+    serde_json::json!({
+        "version": env!("CARGO_PKG_VERSION"),
+        "kubernetesVersion": api::KUBERNETES_VERSION,
+        "commit": crate::binary::current().commit,
+    })
 }
 
 /// How a format is chosen.

@@ -1,4 +1,4 @@
-//! The `-o json` of commands that list things. It prints one document, also for an empty list.
+//! The `-o json` of commands that print a list or a report. It prints one document, also for an empty list.
 
 use clap::{Args, ValueEnum};
 use serde::Serialize;

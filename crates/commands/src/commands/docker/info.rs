@@ -4,10 +4,12 @@
 
 use std::collections::BTreeSet;
 
+use api::skein_v1::Endpoint;
 use serde_json::{Value, json};
 
 use crate::client::Client;
 use crate::commands::kubernetes::resources;
+use crate::commands::listing::{ListOutput, print_json};
 use crate::commands::top::capacity;
 use crate::commands::{CommandError, Output, cluster};
 use crate::output;
@@ -29,7 +31,7 @@ pub async fn print_versions(client: &Client, format: &str) -> Result<(), Command
     Ok(())
 }
 
-pub async fn run(client: &Client) -> Result<(), CommandError> {
+pub async fn run(client: &Client, format: ListOutput) -> Result<(), CommandError> {
     let fetch_list =
         async |word: &str| Ok::<_, CommandError>(client.get(&resources::kind(word)?.path(None)).await?);
     let nodes = fetch_list("nodes").await?;
@@ -45,6 +47,23 @@ pub async fn run(client: &Client) -> Result<(), CommandError> {
     let statuses = pods.iter().flat_map(|pod| list(&pod["status"]["containerStatuses"]));
     let running_count = statuses.filter(|status| status["state"]["running"].is_object()).count();
     let digests: BTreeSet<_> = images.iter().map(|image| image["spec"]["digest"].as_str()).collect();
+
+    if format.is_json() {
+        let status = client.get(&Endpoint::ClusterStatus.path()).await?;
+        print_json(&json!({
+            "version": env!("CARGO_PKG_VERSION"),
+            "kubernetesVersion": api::KUBERNETES_VERSION,
+            "nodes": nodes.len(),
+            "cpus": cpus,
+            "memoryBytes": memory,
+            "pods": pods.len(),
+            "containers": container_count,
+            "runningContainers": running_count,
+            "images": digests.len(),
+            "status": status,
+        }));
+        return Ok(());
+    }
 
     println!("skein:     {} (Kubernetes API {})", env!("CARGO_PKG_VERSION"), api::KUBERNETES_VERSION);
     println!("Machines:  {}, with {cpus} CPUs and {} of memory", nodes.len(), api::tables::bytes(memory));

@@ -83,7 +83,7 @@ pub enum Network {
         force: bool,
     },
     /// Compare each node's kernel network configuration with the cluster state, and report differences.
-    Check,
+    Check(ListOutput),
 }
 
 #[derive(Debug, Args)]
@@ -173,7 +173,7 @@ impl Network {
                     report_pruned(pruned, None, |name: &String| println!("{name}"))?;
                 }
             }
-            Network::Check => return check(client).await,
+            Network::Check(format) => return check(client, format).await,
         }
 
         Ok(ExitCode::SUCCESS)
@@ -280,15 +280,19 @@ fn print_with_template(format: &str, networks: &[Value]) -> Result<(), CommandEr
     Ok(())
 }
 
-async fn check(client: &Client) -> Result<ExitCode, CommandError> {
+async fn check(client: &Client, format: ListOutput) -> Result<ExitCode, CommandError> {
     let NetworkCheck { nodes, .. } = client.fetch(&Endpoint::CheckNetwork.path()).await?;
+    let all_match = nodes.iter().all(|node| node.differences.is_empty());
+    let code = if all_match { ExitCode::SUCCESS } else { ExitCode::FAILURE };
 
-    let mut code = ExitCode::SUCCESS;
+    if format.is_json() {
+        print_json(&nodes);
+        return Ok(code);
+    }
+
     for NodeDifferences { name, differences } in nodes {
         if differences.is_empty() {
             println!("{name}: matches the cluster state");
-        } else {
-            code = ExitCode::FAILURE;
         }
 
         for difference in differences.iter() {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::resources;
 use crate::client::{Client, full_body, read_json, request_builder};
-use crate::commands::listing::{ListFormat, print_json};
+use crate::commands::listing::{ListFormat, ListOutput, print_json};
 use crate::commands::{CommandError, Scope};
 use crate::output;
 
@@ -18,7 +18,12 @@ pub enum Auth {
     /// Check whether an action is allowed; exits with 1 if it is not.
     CanI(CanI),
     /// Print your username and groups.
-    Whoami(Identity),
+    Whoami {
+        #[command(flatten)]
+        identity: Identity,
+        #[command(flatten)]
+        output: ListOutput,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -67,12 +72,14 @@ pub struct CanI {
 impl Auth {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
         match self {
-            Auth::Whoami(identity) => {
+            Auth::Whoami { identity, output } => {
                 let user = &identity
                     .review(client, "authentication", "SelfSubjectReview", Value::Null)
                     .await?["userInfo"];
-                println!("Username:  {}", user["username"].as_str().unwrap_or(""));
-                println!("Groups:    {}", join_strings(&user["groups"]));
+
+                let name = user["username"].as_str().unwrap_or("");
+                let groups = join_strings(&user["groups"]);
+                output.print(user, || format!("Username:  {name}\nGroups:    {groups}\n"));
             }
             Auth::CanI(can_i) if can_i.list => {
                 let spec = json!({"namespace": can_i.scope.namespace});

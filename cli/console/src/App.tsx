@@ -29,6 +29,7 @@ import { ApplyPage } from "./pages/Apply";
 import { BackupPage, BackupsPage } from "./pages/Backups";
 import { CertificatesPage } from "./pages/Certificates";
 import { ConfigMapPage, ConfigMapsPage } from "./pages/ConfigMaps";
+import { DeployPage } from "./pages/Deploy";
 import { EventsPage } from "./pages/Events";
 import { FailoverPage } from "./pages/Failover";
 import { HistoryPage } from "./pages/History";
@@ -63,6 +64,8 @@ interface Section {
   /** The page of one object, and the resources that it shows. */
   Detail?: FunctionComponent<Route>;
   resources?: { plural: string }[];
+  /** The section that leads to it, if it is not in the navigation itself. */
+  parent?: string;
 }
 
 const SECTIONS: Section[] = [
@@ -85,6 +88,7 @@ const SECTIONS: Section[] = [
     Detail: StackPage,
     resources: [{ plural: "stacks" }],
   },
+  { path: "deploy", title: "Deploy a stack", icon: "stack", List: () => <DeployPage />, parent: "stacks" },
   { path: "pods", title: "Pods", icon: "cube", List: PodsPage, Detail: PodPage, resources: [PODS] },
   {
     path: "services",
@@ -161,7 +165,8 @@ function Frame() {
   );
   // Links to owners and to the subjects of events depend on the kinds too.
   const kinds = useStore(servedKinds).items;
-  const currentPath = section?.path ?? sectionOfKind(kinds.find((one) => qualifiedName(one) === page));
+  const currentPath =
+    section?.parent ?? section?.path ?? sectionOfKind(kinds.find((one) => qualifiedName(one) === page));
   useEffect(() => void discover(), []);
   const key = `${page}/${namespace}/${name}`;
   const main = useRef<HTMLElement>(null);
@@ -181,7 +186,7 @@ function Frame() {
         <span>skein</span>
       </a>
       <nav class="sections" aria-label="Sections">
-        {SECTIONS.map((one) => (
+        {SECTIONS.filter(({ parent }) => !parent).map((one) => (
           <a key={one.path} href={`#/${one.path}`} aria-current={one.path === currentPath ? "page" : undefined}>
             <Icon name={one.icon} />
             {one.title}

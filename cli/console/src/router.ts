@@ -79,3 +79,5 @@ export function href(kind: string | KindReference, { namespace, name = "" }: { n
   const page = WITH_PAGE.includes(resource) ? resource.plural : qualifiedName(resource);
   return `#/${page}/${resource.namespaced ? namespace : NO_NAMESPACE}/${encodeURIComponent(name)}`;
 }
+
+export const stackHref = (namespace: string, name: string) => `#/stacks/${namespace}/${name}`;

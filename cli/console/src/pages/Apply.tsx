@@ -15,7 +15,8 @@ import { removeFromStorage, useDraft } from "../ui/drafts";
 const DRAFT = "apply";
 const TIMEOUT_MS = 600_000;
 const MOST_BYTES = 3 << 20;
-const NAMESPACE = /^[a-z0-9]([a-z0-9-]*[a-z0-9])?$/;
+export const NAMESPACE = /^[a-z0-9]([a-z0-9-]*[a-z0-9])?$/;
+export const INVALID_NAMESPACE = "The namespace is not a valid name.";
 /** With more objects, their changes are collapsed. */
 const OPEN_DIFFS = 5;
 
@@ -134,7 +135,7 @@ function useMayChange(namespace: string) {
 }
 
 /** Where the cursor is, because errors name lines. */
-function lineOf({ value, selectionStart }: HTMLTextAreaElement) {
+export function lineOf({ value, selectionStart }: HTMLTextAreaElement) {
   return value.slice(0, selectionStart).split("\n").length;
 }
 
@@ -151,7 +152,7 @@ export function ApplyPage() {
   const checked = isCurrent && attempt.mode === "dry-run" ? (attempt.entries ?? []) : [];
   const isChecked = checked.length > 0 && failuresOf(checked).length === 0;
   const mayChange = useMayChange(namespace);
-  const obstacle = !NAMESPACE.test(namespace) ? "The namespace is not a valid name." : !mayChange && FORBIDDEN;
+  const obstacle = !NAMESPACE.test(namespace) ? INVALID_NAMESPACE : !mayChange && FORBIDDEN;
 
   const addFiles = async (input: HTMLInputElement) => {
     const files = [...(input.files ?? [])];

@@ -17,11 +17,11 @@ import {
 } from "../api/resources";
 import type { ApiObject, GatewayRoute } from "../api/types";
 import { compare, number } from "../model/format";
-import { href, scope } from "../router";
+import { href, scope, stackHref } from "../router";
 import { useStore } from "../store";
 import { Icon } from "../ui/Icon";
 import { useRouteKinds } from "./Routes";
-import { STACK, stackHref } from "./Stacks";
+import { STACK } from "./Stacks";
 
 const SHOWN_RESULTS = 50;
 /** Among equally good matches, earlier kinds come first. */

@@ -10,13 +10,14 @@ import { CLAIMS, DAEMON_SETS, DEPLOYMENTS, JOBS, PODS, SERVICES } from "../api/r
 import type { Service, Workload } from "../api/types";
 import { compare, groupBy } from "../model/format";
 import { type Health, progress, severity } from "../model/health";
-import { type Route, scope } from "../router";
+import { type Route, scope, stackHref } from "../router";
 import { useStore } from "../store";
 import { Action, FORBIDDEN, toast } from "../ui/Action";
-import { Card, Link, Meter, Note, Page, Prose, Tabs, withoutEscapes } from "../ui/basics";
+import { Card, Link, Meter, Note, Page, Tabs } from "../ui/basics";
 import { ProblemsNote } from "../ui/Causes";
 import { usageColumns } from "../ui/Gauge";
 import { ageColumn, byUid, NAME, statusColumn, Table } from "../ui/Table";
+import { CommandOutput, DeployPage } from "./Deploy";
 import { MergedLogs } from "./MergedLogs";
 import { SelectedPods } from "./Pods";
 import { Claims } from "./Volumes";
@@ -34,7 +35,6 @@ interface Stack {
   workloads: Workload[];
 }
 
-export const stackHref = (namespace: string, name: string) => `#/stacks/${namespace}/${name}`;
 const serviceOf = ({ metadata }: Workload) => metadata.labels?.[SERVICE] ?? metadata.name;
 
 function stacksOf(workloads: Workload[]): Stack[] {
@@ -56,6 +56,15 @@ function stackHealth(workloads: Workload[], problems: Problems): Health | undefi
 
 const isReady = (workload: Workload) => progress(workload).ready >= progress(workload).desired;
 
+function OpenEditor({ label, namespace, address }: { label: string; namespace: string; address: string }) {
+  const mayDeploy = useAllowed("patch", DEPLOYMENTS, { metadata: { namespace } });
+  return (
+    <button disabled={!mayDeploy} title={mayDeploy ? undefined : FORBIDDEN} onClick={() => location.assign(address)}>
+      {label}
+    </button>
+  );
+}
+
 export function StacksPage() {
   const namespace = useStore(scope);
   const workloads = useCollections(KINDS, { namespace, labelSelector: STACK });
@@ -65,7 +74,10 @@ export function StacksPage() {
   const created = (stack: Stack) => stack.workloads.map(({ metadata }) => metadata.creationTimestamp).sort()[0] ?? "";
 
   return (
-    <Page title="Stacks">
+    <Page
+      title="Stacks"
+      actions={<OpenEditor label="Deploy a stack" namespace={namespace || "default"} address="#/deploy" />}
+    >
       <ProblemsNote problems={problems} />
       <Table<Stack>
         noun="stacks"
@@ -73,7 +85,7 @@ export function StacksPage() {
         rowKey={({ namespace, name }) => `${namespace}/${name}`}
         hint={
           <>
-            Deploy a Compose file with <code>skein stack deploy</code>.
+            Deploy a Compose file here, or with <code>skein stack deploy</code>.
           </>
         }
         columns={[
@@ -190,21 +202,11 @@ function Remove({ namespace, name, onRemoved }: RemoveProps) {
   );
 }
 
-function Removal({ lines }: { lines: string[] }) {
-  return (
-    <Card title="Removed">
-      <ul class="feed">
-        {lines.map((line, index) => (
-          <li key={index}>
-            <Prose text={withoutEscapes(line)} />
-          </li>
-        ))}
-      </ul>
-    </Card>
-  );
+export function StackPage(route: Route) {
+  return route.tab === "update" ? <DeployPage stack={route} /> : <StackDetail {...route} />;
 }
 
-export function StackPage({ namespace, name, tab }: Route) {
+function StackDetail({ namespace, name, tab }: Route) {
   const members = { namespace, labelSelector: `${STACK}=${name}` };
   const workloads = useCollections(KINDS, members);
   const health = stackHealth(workloads.items, useProblems(namespace));
@@ -214,17 +216,20 @@ export function StackPage({ namespace, name, tab }: Route) {
       <a href="#/stacks">Stacks</a> / {namespace}
     </>
   );
+  const actions = (
+    <>
+      <OpenEditor label="Update" namespace={namespace} address={`${stackHref(namespace, name)}/update`} />
+      <Remove {...{ namespace, name }} onRemoved={setRemoval} />
+    </>
+  );
 
   return (
-    <Page
-      title={name}
-      trail={trail}
-      health={health}
-      actions={workloads.items.length > 0 && <Remove {...{ namespace, name }} onRemoved={setRemoval} />}
-    >
+    <Page title={name} trail={trail} health={health} actions={workloads.items.length > 0 && actions}>
       {workloads.state === "live" && workloads.items.length === 0 ? (
         removal ? (
-          <Removal lines={removal} />
+          <Card title="Removed">
+            <CommandOutput lines={removal} />
+          </Card>
         ) : (
           <Note>This stack does not exist.</Note>
         )

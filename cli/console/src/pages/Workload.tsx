@@ -24,7 +24,7 @@ import { diffLines } from "../model/diff";
 import { count } from "../model/format";
 import { controllerOf, workloadState } from "../model/health";
 import { type Revision, revisionsOf, rollbackPatch } from "../model/revisions";
-import type { Route } from "../router";
+import { type Route, stackHref } from "../router";
 import { Action, change, FORBIDDEN, MERGE } from "../ui/Action";
 import { Age, Badge, Card, Note } from "../ui/basics";
 import { Diff } from "../ui/Diff";
@@ -33,7 +33,7 @@ import { toYaml } from "../ui/Yaml";
 import { Detail } from "./Detail";
 import { MergedLogs } from "./MergedLogs";
 import { SelectedPods } from "./Pods";
-import { STACK, stackHref } from "./Stacks";
+import { STACK } from "./Stacks";
 import { imagesOf, Progress, templateOf, useWorkloadUsage, workloadColumns } from "./Workloads";
 
 const PAUSED = "The rollout is paused. Resume it with 'skein rollout resume'.";

@@ -1,6 +1,6 @@
 //! `skein console`: serves the web console on a loopback port, and forwards its requests with the caller's rights.
 //!
-//! Drain, apply and the removal of a stack call the commands' own code and capture its output. A second
+//! Drain, apply and the actions on stacks call the commands' own code and capture its output. A second
 //! implementation in the browser would drift, and stop when its tab is closed. A child process would read the
 //! kubeconfig again, and could reach another cluster.
 

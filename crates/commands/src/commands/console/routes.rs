@@ -23,6 +23,7 @@ pub enum Transport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation<'a> {
     Manifests(Mode, &'a str),
+    DeployStack(&'a str),
     RemoveStack { namespace: &'a str, name: &'a str },
     ListDrains,
     StartDrain(&'a str),
@@ -83,6 +84,7 @@ pub fn operation<'a>(method: &str, path: &'a str) -> Option<Operation<'a>> {
     match (method, parts.as_slice()) {
         ("POST", &["dry-run", namespace]) => Some(Operation::Manifests(Mode::DryRun, namespace)),
         ("POST", &["apply", namespace]) => Some(Operation::Manifests(Mode::Apply, namespace)),
+        ("POST", &["stacks", namespace]) => Some(Operation::DeployStack(namespace)),
         ("DELETE", &["stacks", namespace, name]) => Some(Operation::RemoveStack { namespace, name }),
         ("GET", &["drains"]) => Some(Operation::ListDrains),
         ("POST", &["drains", node]) => Some(Operation::StartDrain(node)),

@@ -25,6 +25,7 @@ use super::manifests;
 use super::routes::{self, Operation, Transport};
 use super::{assets, stacks, stream};
 use crate::client::{self, Body, Client, ClientError, full_body};
+use crate::commands::docker::stack::upload::UploadError;
 
 const JSON: &str = "application/json";
 /// The API's own limit.
@@ -149,6 +150,7 @@ impl Server {
     async fn perform(&self, operation: Operation<'_>, query: &str, body: Incoming) -> Response<Body> {
         match operation {
             Operation::Manifests(mode, namespace) => return self.apply(mode, namespace.into(), body).await,
+            Operation::DeployStack(namespace) => return self.deploy_stack(namespace.into(), body).await,
             Operation::RemoveStack { namespace, name } => {
                 return self.remove_stack(namespace.into(), name.into()).await;
             }
@@ -179,6 +181,25 @@ impl Server {
 
         match task.await {
             Ok(entries) => response(StatusCode::OK, JSON, json!(entries).to_string()),
+            Err(error) => failure(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
+        }
+    }
+
+    async fn deploy_stack(&self, namespace: String, body: Incoming) -> Response<Body> {
+        let Ok(body) = Limited::new(body, MAX_BODY_BYTES).collect().await else {
+            return failure(StatusCode::PAYLOAD_TOO_LARGE, &UploadError::TooLarge.to_string());
+        };
+        let request = match serde_json::from_slice(&body.to_bytes()) {
+            Ok(request) => request,
+            Err(error) => return failure(StatusCode::BAD_REQUEST, &format!("invalid request: {error}")),
+        };
+
+        // In a task of its own, so that closing the page does not leave half of the stack.
+        let client = self.client.clone();
+        let task = spawn_local(async move { stacks::deploy(&client, &namespace, &request).await });
+
+        match task.await {
+            Ok(report) => response(StatusCode::OK, JSON, json!(report).to_string()),
             Err(error) => failure(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
         }
     }

@@ -1,15 +1,67 @@
-//! Runs `skein stack rm` for the pages, so that they remove exactly what the command does.
+//! Runs `skein stack deploy` and `skein stack rm` for the pages, so that they do exactly what the commands do.
 
 use clap::Parser;
+use docker_compat::stack::check_name;
+use serde::{Deserialize, Serialize};
 
 use crate::client::Client;
+use crate::commands::CommandError;
 use crate::commands::docker::stack::Stack;
+use crate::commands::docker::stack::deploy::Deploy;
+use crate::commands::docker::stack::upload::Upload;
 use crate::output::capture::Transcript;
 
 #[derive(Parser)]
 struct CommandLine {
     #[command(subcommand)]
     stack: Stack,
+}
+
+#[derive(Parser)]
+struct DeployCommandLine {
+    #[command(flatten)]
+    deploy: Deploy,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct DeployRequest {
+    name: String,
+    text: String,
+    /// Lines of `NAME=VALUE`.
+    variables: String,
+    is_dry_run: bool,
+}
+
+#[derive(Serialize)]
+pub struct DeployReport {
+    /// What the command has printed. After an error, they show what it had already changed.
+    lines: Vec<String>,
+    error: Option<String>,
+}
+
+pub async fn deploy(client: &Client, namespace: &str, request: &DeployRequest) -> DeployReport {
+    let work = async {
+        let command = parse_deploy(namespace, request).map_err(CommandError::InvalidValue)?;
+        let upload = Upload::new(&request.text, &request.variables)?;
+        command.run_upload(client, &upload).await
+    };
+
+    let transcript = Transcript::default();
+    let result = transcript.record(work).await;
+
+    DeployReport { lines: transcript.lines(), error: result.err().map(|error| error.to_string()) }
+}
+
+fn parse_deploy(namespace: &str, request: &DeployRequest) -> Result<Deploy, String> {
+    let name = check_name(&request.name).map_err(|advice| format!("invalid stack name: {advice}"))?;
+
+    let mut words = vec!["deploy", "--namespace", namespace, &name];
+    if request.is_dry_run {
+        words.push("--dry-run");
+    }
+
+    DeployCommandLine::try_parse_from(words).map(|line| line.deploy).map_err(|error| error.to_string())
 }
 
 /// Returns the lines that the command has printed.

@@ -234,8 +234,8 @@ impl Build {
         warn_about_unused_arguments(&plan);
 
         for (image, line) in plan.images {
-            let pull =
-                images::ensure_present(client, &image, if self.pull { "always" } else { "missing" }, false);
+            let policy = if self.pull { "always" } else { "missing" };
+            let pull = images::ensure_present(client, &image, policy, false, images::Logins::Local);
             pull.await.map_err(|error| dockerfile.error_at(line, &error.to_string()))?;
         }
 

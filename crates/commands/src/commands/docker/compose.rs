@@ -5,7 +5,7 @@ mod inline;
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use clap::Args;
@@ -24,6 +24,25 @@ pub struct Compose {
 
 /// The command that runs Compose: on its own, or as a plugin of Docker's CLI.
 pub fn program() -> Result<Command, CommandError> {
+    find_program(|name| Command::new(name))
+}
+
+/// Compose with an empty environment, so that a file cannot refer to the variables of this process.
+pub fn program_without_environment() -> Result<Command, CommandError> {
+    find_program(|name| {
+        let mut command = Command::new(find_in_path(name).unwrap_or_else(|| name.into()));
+        command.env_clear();
+        command
+    })
+}
+
+fn find_in_path(name: &str) -> Option<PathBuf> {
+    let directories = std::env::var_os("PATH")?;
+    let mut paths = std::env::split_paths(&directories).map(|directory| directory.join(name));
+    paths.find(|path| path.is_absolute() && path.is_file())
+}
+
+fn find_program(new_command: impl Fn(&str) -> Command) -> Result<Command, CommandError> {
     let candidates: [&[&str]; 4] = [
         &["docker", "compose"],
         &["docker-compose"],
@@ -32,7 +51,7 @@ pub fn program() -> Result<Command, CommandError> {
     ];
 
     let command = |words: &[&str]| {
-        let mut command = Command::new(words[0]);
+        let mut command = new_command(words[0]);
         command.args(&words[1..]);
         command
     };

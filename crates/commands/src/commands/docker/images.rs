@@ -28,7 +28,7 @@ pub use load::Load;
 pub use logins::{Login, Logout};
 pub use prune::Prune;
 pub use save::Save;
-pub use transfer::{Pull, Push, logins_for};
+pub use transfer::{Logins, Pull, Push, logins_for};
 
 #[derive(Debug, Args)]
 pub struct Tag {
@@ -67,13 +67,14 @@ impl Tag {
     }
 }
 
-/// Ensures that the cluster has an image before a container needs it, using the caller's credentials. Returns
-/// the reference for the pod, which differs from `name` only for an image ID.
+/// Ensures that the cluster has an image before a container needs it. Returns the reference for the pod, which
+/// differs from `name` only for an image ID.
 pub async fn ensure_present(
     client: &Client,
     name: &str,
     pull_policy: &str,
     quiet: bool,
+    logins: Logins,
 ) -> Result<String, CommandError> {
     let list = client.get(&resources::kind("images")?.path(None)).await?;
     let mut images = list["items"].as_array().into_iter().flatten();
@@ -109,7 +110,7 @@ pub async fn ensure_present(
         _ => eprintln!("Unable to find image '{}' in the cluster", familiar_name(&full_name)),
     }
 
-    transfer::Pull::silently(client, name).await.map(|()| name.into())
+    transfer::Pull::silently(client, name, logins).await.map(|()| name.into())
 }
 
 /// Adds the remedy to the agent's error for a missing image.

@@ -115,8 +115,9 @@ impl Flags {
 
         let node = select_node(client, self.node.as_deref()).await?;
         // If the user may not pull the image, the container's node does.
-        let reference =
-            if_allowed(images::ensure_present(client, self.image(), &self.pull, self.quiet).await)?;
+        let reference = if_allowed(
+            images::ensure_present(client, self.image(), &self.pull, self.quiet, images::Logins::Local).await,
+        )?;
         if let Some(reference) = &reference {
             request.image = Some(reference.to_string());
         }

@@ -1,11 +1,12 @@
 //! `skein stack`: runs a Compose file across the cluster. `docker_compat::stack` decides what its objects are.
 
-mod deploy;
+pub mod deploy;
 mod logs;
 mod nodes;
 mod project;
 mod scale;
 mod shipping;
+pub mod upload;
 mod waiting;
 
 use std::collections::BTreeMap;

@@ -45,17 +45,24 @@ pub struct Push {
     quiet: bool,
 }
 
+/// Which registry logins a pull sends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Logins {
+    /// Those in this machine's files and credential helpers.
+    Local,
+    None,
+}
+
 impl Pull {
     /// Pulls silently, for commands that use standard output for something else.
-    pub async fn silently(client: &Client, name: &str) -> Result<(), CommandError> {
+    pub async fn silently(client: &Client, name: &str, source: Logins) -> Result<(), CommandError> {
+        let credentials = match source {
+            Logins::Local => logins(client, &parse_reference(name)?).await?,
+            Logins::None => Vec::new(),
+        };
+
         let path = Endpoint::PullImage.with_query(&format!("progress=true&name={}", escape(name)));
-        let result = follow(
-            client,
-            &path,
-            logins(client, &parse_reference(name)?).await?,
-            &mut Layers::new(PULL_LABELS, true),
-        )
-        .await?;
+        let result = follow(client, &path, credentials, &mut Layers::new(PULL_LABELS, true)).await?;
         warn_about_platform(client, &result["image"]);
         Ok(())
     }

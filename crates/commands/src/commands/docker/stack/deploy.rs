@@ -15,16 +15,18 @@ use api::typed::{
 use clap::Args;
 use docker_compat::driver::{self, Driver};
 use docker_compat::size;
-use docker_compat::stack::{self, Context, STACK, Stack, find};
+use docker_compat::stack::{self, Context, STACK, Source, Stack, find};
 use hyper::Method;
 use serde_json::{Value, json};
 
 use super::project::{self, Project};
+use super::upload::Upload;
 use super::{
     DeployedStack, FILE_KINDS, NAMESPACE_LABEL, Named, WORKLOAD_KINDS, kind_of, list, nodes, shipping,
     waiting,
 };
 use crate::client::{Client, ClientError};
+use crate::commands::docker::images::Logins;
 use crate::commands::docker::run;
 use crate::commands::kubernetes::apply::Applied;
 use crate::commands::kubernetes::resources;
@@ -66,28 +68,66 @@ pub struct Deploy {
     prune: u8,
 }
 
+/// What a deploy may read besides the project and the cluster.
+struct Inputs<'a> {
+    read: &'a dyn Fn(Source<'_>) -> Result<Vec<u8>, String>,
+    read_shipment: Option<stack::shipping::ReadShipment<'a>>,
+    may_build: bool,
+    logins: Logins,
+}
+
 impl Deploy {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let deployed = self.named.in_cluster(client);
-        let mut project = self.project.load(deployed.name)?;
-        let node = run::select_node(client, None).await?;
-        let mut existing_objects = deployed.resources(&project).await?;
-
-        tenant::name_images(deployed, &mut project, !self.no_build).await?;
-        tenant::choose_network(deployed, &mut project, &mut existing_objects).await?;
+        let project = self.project.load(&self.named.stack)?;
 
         let folder = self.project.folder()?;
         let read_shipment = |source: &Path| shipping::read(&folder, source);
+        let inputs = Inputs {
+            read: &project::read,
+            read_shipment: if self.ship_files { Some(&read_shipment) } else { None },
+            may_build: !self.no_build,
+            logins: Logins::Local,
+        };
+
+        self.deploy(client, project, inputs).await
+    }
+
+    /// Deploys a file from the web console, without this machine's files, variables and logins.
+    pub async fn run_upload(self, client: &Client, upload: &Upload) -> Result<(), CommandError> {
+        let project = upload.load(&self.named.stack).await?;
+        let inputs = Inputs {
+            read: &|source| upload.read(source),
+            read_shipment: None,
+            may_build: false,
+            logins: Logins::None,
+        };
+
+        self.deploy(client, project, inputs).await
+    }
+
+    async fn deploy(
+        &self,
+        client: &Client,
+        mut project: Value,
+        inputs: Inputs<'_>,
+    ) -> Result<(), CommandError> {
+        let deployed = self.named.in_cluster(client);
+        let node = run::select_node(client, None).await?;
+        let mut existing_objects = deployed.resources(&project).await?;
+
+        tenant::name_images(deployed, &mut project, inputs.may_build).await?;
+        tenant::choose_network(deployed, &mut project, &mut existing_objects).await?;
+
         let translate = |images: &BTreeMap<String, (String, Value)>| {
             let image = &|name: &str| images.get(name).cloned();
             let context = Context {
                 name: deployed.name,
                 node: node.as_deref(),
                 image,
-                read: &project::read,
+                read: inputs.read,
                 existing: &existing_objects,
                 replicated_size: self.replicate_volumes,
-                read_shipment: if self.ship_files { Some(&read_shipment) } else { None },
+                read_shipment: inputs.read_shipment,
             };
 
             stack::translate(project.clone(), &context).map_err(CommandError::Failed)
@@ -104,7 +144,8 @@ impl Deploy {
 
         let services = draft.services;
         if !self.dry_run {
-            project::provide_images(client, deployed.namespace, &services, !self.no_build).await?;
+            project::provide_images(client, deployed.namespace, &services, inputs.may_build, inputs.logins)
+                .await?;
         }
 
         let images = project::inspect_images(client, deployed.namespace, &services).await?;

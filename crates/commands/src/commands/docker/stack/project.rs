@@ -10,6 +10,7 @@ use docker_compat::stack::{Build, Service, Source};
 use serde_json::Value;
 
 use crate::client::{Client, ClientError};
+use crate::commands::docker::images::Logins;
 use crate::commands::docker::{build, compose, images};
 use crate::commands::{CommandError, if_allowed};
 
@@ -71,12 +72,15 @@ impl Project {
             ));
         }
 
-        serde_json::from_str(&String::from_utf8_lossy(&output.stdout)).map_err(|error| {
-            CommandError::Failed(format!(
-                "Compose printed invalid JSON ({error}): install version 2 or later"
-            ))
-        })
+        from_json(&output.stdout)
     }
+}
+
+/// Reads the output of `compose config`.
+pub fn from_json(output: &[u8]) -> Result<Value, CommandError> {
+    serde_json::from_str(&String::from_utf8_lossy(output)).map_err(|error| {
+        CommandError::Failed(format!("Compose printed invalid JSON ({error}): install version 2 or later"))
+    })
 }
 
 pub fn read(source: Source<'_>) -> Result<Vec<u8>, String> {
@@ -94,6 +98,7 @@ pub async fn provide_images(
     namespace: &str,
     services: &[Service],
     may_build: bool,
+    logins: Logins,
 ) -> Result<(), CommandError> {
     for service in services.iter().filter(|_| may_build) {
         if let Some(build) = &service.build {
@@ -104,7 +109,14 @@ pub async fn provide_images(
 
     for service in services.iter().filter(|service| service.build.is_none() || !may_build) {
         // Otherwise the node pulls it, as for any pod.
-        if_allowed(images::ensure_present(client, &service.image, service.pull, false).await)?;
+        match if_allowed(images::ensure_present(client, &service.image, service.pull, false, logins).await) {
+            Err(CommandError::Client(error @ ClientError::Api { .. })) if logins == Logins::None => {
+                return Err(CommandError::Failed(format!(
+                    "{error}\nThe console does not use your registry logins. If the image needs one, use 'skein stack deploy'."
+                )));
+            }
+            result => result?,
+        };
     }
 
     Ok(())

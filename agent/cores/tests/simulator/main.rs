@@ -29,3 +29,7 @@ mod scenarios;
 mod seeds;
 mod user;
 mod world;
+
+/// The agent's allocator. A run spends much of its time on decoding and freeing objects.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -3,8 +3,9 @@
 use std::rc::Rc;
 
 use api::typed::{DaemonSet, Deployment, Job, Node, StatefulSet};
-use raft_store::{NodeId, View};
+use raft_store::{Command, NodeId, Revision, View};
 
+use crate::agent::store::{Reply, Request};
 use crate::bug::Bug;
 use crate::faults::Fault;
 use crate::history::{Check, Counts, Violation};
@@ -24,6 +25,9 @@ const MAX_FAULTS: usize = 3;
 const MAX_JOINS: usize = 2;
 /// Every node stores every version of the Service's endpoints, all in this one process.
 const MAX_REPLICAS: usize = 24;
+/// With a full history in every node's memory and snapshots, a larger cluster does not fit into one machine.
+const MAX_NODES_WITH_FULL_HISTORY: usize = 20;
+const SHORT_HISTORY_REVISIONS: u64 = 100;
 
 /// The same seed must give the same summary.
 #[derive(Debug, PartialEq, Eq)]
@@ -129,7 +133,27 @@ impl Run {
             }
         }
 
+        if members.len() > MAX_NODES_WITH_FULL_HISTORY {
+            self.compact_history();
+        }
+
         world.history.borrow().violation.clone().map_or(Ok(()), Err)
+    }
+
+    fn compact_history(&self) {
+        let view = self.view();
+        let floor = view.revision().0.saturating_sub(SHORT_HISTORY_REVISIONS);
+        let is_short = view.changes(Revision(floor.saturating_sub(SHORT_HISTORY_REVISIONS))).is_err();
+        if is_short {
+            return;
+        }
+
+        for agent in self.world.agents() {
+            if let Some(epoch) = agent.store.leadership.get().epoch {
+                let command = Command::Compact { floor: Revision(floor), epoch };
+                agent.store.requests.push(Request::Propose(command, Reply::default()));
+            }
+        }
     }
 
     /// Only a machine without power, or a fault of the network, excuses a verdict of death.

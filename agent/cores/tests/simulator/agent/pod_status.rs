@@ -68,9 +68,13 @@ pub fn updated(pod: &Object, facts: &ObservedPod, address: Option<&str>, now: Ti
         status["podIPs"] = json!([{"ip": address}]);
     }
 
+    if pod.0["status"] == status {
+        return None;
+    }
+
     let mut updated = pod.clone();
     updated.set(&["status"], status);
-    (updated != *pod).then_some(updated)
+    Some(updated)
 }
 
 /// Those of other writers are kept.

@@ -21,10 +21,13 @@ const RETRY_DELAY_MS: u64 = 200;
 const IDLE_MS: u64 = 3_600_000;
 const TERMINATED: i32 = 143;
 
+/// Pods by their key and revision.
+type Decoded = BTreeMap<(Vec<u8>, Revision), Rc<Object>>;
+
 #[derive(Default)]
 struct Worker {
     /// The pods that are bound to this node, by UID.
-    pods: RefCell<BTreeMap<String, Object>>,
+    pods: RefCell<BTreeMap<String, Rc<Object>>>,
     /// The UIDs that have a task.
     tasks: RefCell<BTreeSet<String>>,
 }
@@ -41,18 +44,31 @@ pub async fn run(agent: Rc<Agent>) {
             && str::from_utf8(entry.value()).unwrap().contains(&binding)
     };
     let mut last_revision = None;
+    let mut decoded = Decoded::new();
 
     loop {
         let view = agent.store.view();
         if last_revision.replace(view.revision()).is_none_or(|since| affects(&view, since, is_local)) {
             let entries = view.prefix(prefixes[0].as_bytes(), None).filter(|entry| is_local(entry));
-            worker.pods.replace(entries.map(objects::decode).map(|pod| (pod.uid().into(), pod)).collect());
+            decoded = decode_changed(entries, decoded);
+            worker.pods.replace(decoded.values().map(|pod| (pod.uid().into(), pod.clone())).collect());
             start_tasks(&agent, &worker);
             agent.pods_changed.notify();
         }
 
         agent.store.changed(&view, &prefixes).await;
     }
+}
+
+fn decode_changed<'a>(entries: impl Iterator<Item = &'a Entry>, mut previous: Decoded) -> Decoded {
+    let mut decoded = Decoded::new();
+    for entry in entries {
+        let version = (entry.key().to_vec(), entry.mod_revision());
+        let pod = previous.remove(&version).unwrap_or_else(|| Rc::new(objects::decode(entry)));
+        decoded.insert(version, pod);
+    }
+
+    decoded
 }
 
 fn affects(view: &View, since: Revision, is_local: impl Fn(&Entry) -> bool) -> bool {
@@ -92,7 +108,7 @@ impl PodTask {
             }
 
             let next_exit_ms = agent.machine.containers.borrow().next_exit_in(&self.uid, clocks.monotonic_ms);
-            if let Some(wait_ms) = self.sync(pod.as_ref(), &facts).await {
+            if let Some(wait_ms) = self.sync(pod.as_deref(), &facts).await {
                 let wait_ms = wait_ms.min(next_exit_ms.unwrap_or(IDLE_MS));
                 agent.timeout(wait_ms, agent.pods_changed.after(seen_changes)).await;
             }
@@ -205,18 +221,18 @@ impl PodTask {
         let key = objects::key(Pod::KIND, pod.name());
         let address =
             agent.machine.containers.borrow().sandboxes.get(&self.uid).map(|sandbox| sandbox.address.clone());
-        let with_status = |stored: Object| {
+        let with_status = |stored: &Object| {
             if stored.uid() != self.uid {
                 return None;
             }
-            pod_status::updated(&stored, facts, address.as_deref(), agent.agreed_time())
+            pod_status::updated(stored, facts, address.as_deref(), agent.agreed_time())
         };
 
-        let Some(updated) = with_status(pod.clone()) else { return true };
+        let Some(updated) = with_status(pod) else { return true };
         let is_written = if agent.world.has(Bug::BlindStatusWrite) {
             agent.transact(objects::put(&key, updated.to_vec()), None).await.is_ok()
         } else {
-            agent.update(&key, None, with_status).await.is_ok()
+            agent.update(&key, None, |stored| with_status(&stored)).await.is_ok()
         };
 
         if !is_written {

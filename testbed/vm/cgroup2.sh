@@ -16,6 +16,7 @@ CLUSTER_TESTS=(
     failover::restarts::dead_node_is_replaced_and_cleans_up_on_return
     failover::restarts::single_node_survives_agent_and_host_kills
     operations::monitoring::usage_is_reported
+    operations::overload::large_workload_neither_delays
     security::exhaustion::storage_and_process_limits_are_enforced
     workloads::node_resources::finished_pod_releases_all_but_its_logs
     workloads::node_resources::killed_shim_is_reported

@@ -42,6 +42,7 @@ use tracing::{Span, debug, info};
 use super::lost;
 use super::probes::{Effect, Input, ProbeId, Probes};
 use super::probing;
+use super::probing::ProbeError;
 use super::shared::Shared;
 use super::sizes::Sizes;
 use super::status::{self, Waiting};
@@ -472,11 +473,23 @@ impl PodTask {
         let target = self.probe_target(pod, container, probe_id.kind.of(container).into());
         let runtime = self.host.runtime.clone();
         let result_sender = self.probe_result_sender.clone();
+        let shared = self.shared.clone();
+
         clock::spawn_in_span(async move {
             let outcome = probing::run_probe(&runtime, &target).await;
             super::probes::counts::record(&runtime, &target.uid, &probe_id, outcome.is_ok()).await;
+
+            let input = match outcome {
+                Ok(success) => Input::Ended { which: probe_id, outcome: Ok(success) },
+                Err(ProbeError::TimedOut(message)) if shared.start_queue.is_congested() => {
+                    Input::TimedOutUnderLoad { which: probe_id, message }
+                }
+                Err(ProbeError::TimedOut(message) | ProbeError::Failed(message)) => {
+                    Input::Ended { which: probe_id, outcome: Err(message) }
+                }
+            };
             // The pod's task may have ended meanwhile.
-            let _ = result_sender.send(Input::Ended { which: probe_id, outcome });
+            let _ = result_sender.send(input);
         });
     }
 

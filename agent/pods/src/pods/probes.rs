@@ -40,6 +40,8 @@ impl Kind {
 }
 
 const KINDS: [Kind; 3] = [Kind::Startup, Kind::Readiness, Kind::Liveness];
+/// After this long without a success, a container is taken to hang, however busy its node is.
+const MAX_EXCUSED_MS: u64 = 120_000;
 
 /// One probe of one attempt of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,6 +78,9 @@ pub enum Input {
     Abandoned(String),
     /// A probe has ended.
     Ended { which: ProbeId, outcome: Result<Success, String> },
+    /// A probe has timed out while the node was busy with starts, which get far more CPU time than a small pod. A restart
+    /// would only add to them.
+    TimedOutUnderLoad { which: ProbeId, message: String },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,6 +116,8 @@ struct ProbeState {
     due: Option<u64>,
     success_streak: u32,
     failure_streak: u32,
+    /// The first timeout under load since its last success.
+    excused_since: Option<u64>,
     /// The message of its last failure or warning.
     last_message: String,
 }
@@ -183,6 +190,10 @@ impl Probes {
                 Vec::new()
             }
             Input::Ended { which, outcome } => self.record_outcome(now, which, outcome),
+            Input::TimedOutUnderLoad { which, message } => match self.excuse_timeout(now, &which) {
+                Some(()) => Vec::new(),
+                None => self.record_outcome(now, which, Err(message)),
+            },
         };
 
         self.begin_due(now, &mut effects);
@@ -224,6 +235,24 @@ impl Probes {
         }
     }
 
+    /// Schedules the next probe as if this one had not run. `None` if it has to count as a failure.
+    fn excuse_timeout(&mut self, now: u64, probe_id: &ProbeId) -> Option<()> {
+        let timing = self.timings.get(&(probe_id.container.clone(), probe_id.kind))?;
+        let container_probes = self.containers.get_mut(&probe_id.container)?;
+        // A pod that responds too slowly should get no traffic, whatever the reason.
+        if container_probes.attempt != probe_id.attempt || probe_id.kind == Kind::Readiness {
+            return None;
+        }
+
+        let probe_state = container_probes.by_kind.get_mut(&probe_id.kind)?;
+        if now >= *probe_state.excused_since.get_or_insert(now) + MAX_EXCUSED_MS {
+            return None;
+        }
+
+        probe_state.due = Some(now + timing.period_ms);
+        Some(())
+    }
+
     fn record_outcome(
         &mut self,
         now: u64,
@@ -255,6 +284,7 @@ impl Probes {
 
                 probe_state.success_streak = probe_state.success_streak.saturating_add(1);
                 probe_state.failure_streak = 0;
+                probe_state.excused_since = None;
                 if probe_state.success_streak >= timing.success_threshold {
                     container_probes.record_success(now, probe_id.kind);
                 }
@@ -415,6 +445,27 @@ mod tests {
             [Effect::Restart { which: which(Kind::Liveness) }]
         );
         assert_eq!(probes.handle(5, ended(Kind::Liveness, false)).len(), 1, "the count starts over");
+    }
+
+    #[test]
+    fn timeouts_under_load_end_readiness_and_postpone_a_restart() {
+        let strict = probe(json!({"failureThreshold": 1}));
+        let mut probes = probes(json!({"readinessProbe": strict, "livenessProbe": strict}));
+        let timeout = |kind| Input::TimedOutUnderLoad { which: which(kind), message: "late".into() };
+        let restart = Effect::Restart { which: which(Kind::Liveness) };
+        probes.handle(0, running_input(0, true));
+
+        probes.handle(0, timeout(Kind::Readiness));
+        assert!(!probes.is_ready("a"));
+
+        assert_eq!(probes.handle(0, timeout(Kind::Liveness)), []);
+        probes.handle(1, ended(Kind::Liveness, true));
+
+        for now in [MAX_EXCUSED_MS, 2 * MAX_EXCUSED_MS - 1] {
+            assert!(!probes.handle(now, timeout(Kind::Liveness)).contains(&restart));
+            assert_eq!(probes.next_due(), Some(now + 10_000));
+        }
+        assert!(probes.handle(2 * MAX_EXCUSED_MS, timeout(Kind::Liveness)).contains(&restart));
     }
 
     #[test]

@@ -33,11 +33,20 @@ pub struct Target {
     pub follows_redirects: bool,
 }
 
-/// Runs a probe with its timeout. The error is the message of an event.
-pub async fn run_probe(runtime: &Runtime, target: &Target) -> Result<Success, String> {
+/// Each has the message of an event.
+pub enum ProbeError {
+    Failed(String),
+    TimedOut(String),
+}
+
+/// Runs a probe with its timeout.
+pub async fn run_probe(runtime: &Runtime, target: &Target) -> Result<Success, ProbeError> {
     let seconds = Probe::new(&target.probe).timeout_seconds().max(1).unsigned_abs();
-    let result = tokio::time::timeout(Duration::from_secs(seconds), run_action(runtime, target)).await;
-    result.unwrap_or_else(|_| Err(format!("no response within {seconds} s")))
+
+    match tokio::time::timeout(Duration::from_secs(seconds), run_action(runtime, target)).await {
+        Ok(result) => result.map_err(ProbeError::Failed),
+        Err(_) => Err(ProbeError::TimedOut(format!("no response within {seconds} s"))),
+    }
 }
 
 /// Runs the action of a probe or hook, without a timeout.

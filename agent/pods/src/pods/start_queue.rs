@@ -2,6 +2,9 @@
 //!
 //! The runtime's deadlines begin with the slot. Pulls, waits for claims, and hooks hold none.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use agent_cluster::clock;
 use agent_cluster::metrics::METRICS;
 use agent_cluster::slots::{Slot, Slots};
 use agent_cores::fair_queue::{Flow, Limits, Stage};
@@ -12,8 +15,13 @@ const SLOTS_PER_CORE: usize = 2;
 /// Part of a start waits for the disk.
 const MIN_SLOTS: usize = 4;
 const STALL_TIMEOUT_MS: u64 = 5_000;
+/// The last starts of a series, and the exits of short pods, still keep the node busy.
+const CONGESTION_TAIL_MS: u64 = 10_000;
 
-pub struct StartQueue(Slots);
+pub struct StartQueue {
+    slots: Slots,
+    congested_until_ms: AtomicU64,
+}
 
 impl Default for StartQueue {
     fn default() -> StartQueue {
@@ -31,7 +39,15 @@ impl StartQueue {
             Some(count) => count as usize,
         };
 
-        StartQueue(Slots::new(Limits { slots, stall_timeout_ms: STALL_TIMEOUT_MS }))
+        StartQueue {
+            slots: Slots::new(Limits { slots, stall_timeout_ms: STALL_TIMEOUT_MS }),
+            congested_until_ms: AtomicU64::new(0),
+        }
+    }
+
+    /// Whether starts are waiting, or were a moment ago.
+    pub fn is_congested(&self) -> bool {
+        self.slots.waiting() > 0 || clock::millis() < self.congested_until_ms.load(Ordering::Relaxed)
     }
 
     pub async fn for_sandbox(&self, pod: &Object) -> Slot<'_> {
@@ -44,7 +60,12 @@ impl StartQueue {
 
     async fn acquire(&self, pod: &Object, stage: Stage) -> Slot<'_> {
         let _counted = WaitingStart::new();
-        self.0.acquire(&flow_of(pod), stage).await
+        let slot = self.slots.acquire(&flow_of(pod), stage).await;
+
+        if self.slots.waiting() > 0 {
+            self.congested_until_ms.store(clock::millis() + CONGESTION_TAIL_MS, Ordering::Relaxed);
+        }
+        slot
     }
 }
 

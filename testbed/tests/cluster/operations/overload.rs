@@ -33,13 +33,28 @@ fn cluster_with_one_core(name: &str) -> World {
     world
 }
 
+/// Its liveness probe times out once, as soon as the large workload starts. Later probes record `probed`.
+fn neighbor() -> Value {
+    let script = "busybox grep -q large /host/order || exit 0
+        if busybox mkdir /host/timed-out; then sleep 9999; else echo probed >>/host/order; fi";
+
+    let mut neighbor = recording_workload("neighbor", 1);
+    neighbor["spec"]["template"]["spec"]["containers"][0]["livenessProbe"] = json!({
+        "exec": {"command": ["sh", "-c", script]}, "periodSeconds": 1, "timeoutSeconds": 6, "failureThreshold": 1,
+    });
+    neighbor
+}
+
 #[test]
-fn small_workload_does_not_wait_behind_a_large_one() {
+fn large_workload_neither_delays_a_small_one_nor_restarts_a_neighbor() {
     const LARGE: usize = 40;
     const SMALL: usize = 3;
 
     let world = &cluster_with_one_core("start-queue");
-    expect_success(world, 0, "skein run --rm small:1 true && skein cordon host1 && touch /srv/order");
+    world.apply(0, &neighbor());
+    world.until("the neighbor runs", || srv_file(world, 0, "order").contains("neighbor"));
+
+    expect_success(world, 0, "skein cordon host1");
     world.apply(0, &recording_workload("large", LARGE));
     world.apply(0, &recording_workload("small", SMALL));
     world.until("the pods exist", || {
@@ -54,8 +69,11 @@ fn small_workload_does_not_wait_behind_a_large_one() {
     assert!(earlier_starts < LARGE * 3 / 4, "{order}");
 
     // Pods that still wait can be deleted.
-    expect_success(world, 0, "skein delete replicaset large");
-    world.until("the large workload is gone", || world.get_list(0, "pods").len() == SMALL);
+    expect_success(world, 0, "skein delete replicaset large --wait=false");
+    world.until("the neighbor is probed again", || srv_file(world, 0, "order").contains("probed"));
+    assert_eq!(srv_file(world, 0, "order").matches("neighbor").count(), 1);
+
+    world.until("the large workload is gone", || world.get_list(0, "pods").len() == SMALL + 1);
 }
 
 #[test]

@@ -7,6 +7,7 @@ pub mod deleted_logs;
 pub mod garbage;
 pub mod pinned;
 pub mod space;
+pub mod store_space;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -48,6 +48,9 @@ pub const PEERS_UNREACHABLE: &str = "PeersUnreachable";
 /// Kubernetes' name for the condition of a node whose part of the network could not be set up.
 pub const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
 
+/// The condition of a node whose store has a separate disk, which is nearly full.
+const STORE_DISK_LOW: &str = "StoreDiskLow";
+
 /// The maximum number of pods on a node (Kubernetes' default).
 const MAX_PODS: u32 = 110;
 
@@ -59,6 +62,7 @@ pub struct StatusSources {
     pub ingress: IngressState,
     /// The port at which this node is scraped, once that is known.
     pub kubelet_port: watch::Receiver<Option<u16>>,
+    pub is_store_disk_low: watch::Receiver<bool>,
     pub lifecycle: Lifecycle,
 }
 
@@ -79,6 +83,7 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
     let mut rules_failure = rule_failures::watch(cluster.clone(), conditions.clone());
     let mut published_addresses = sources.fabric.published_addresses.clone();
     let mut disk_full = cluster.store.disk_full();
+    let mut is_store_disk_low = sources.is_store_disk_low.clone();
     let mut shutdown = sources.lifecycle.shutdown.subscribe();
     let mut ingress = sources.ingress.subscribe();
     let mut kubelet_port = sources.kubelet_port.clone();
@@ -110,6 +115,7 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
             Ok(()) = rules_failure.changed() => {}
             _ = published_addresses.changed() => {}
             _ = disk_full.changed() => {}
+            Ok(()) = is_store_disk_low.changed() => {}
             _ = shortage.changed() => {}
             _ = shutdown.changed() => {}
             _ = ingress.changed() => {}
@@ -169,6 +175,7 @@ fn with_current_status(sources: &StatusSources, node: &Object, problems: &Proble
         problems.disk_shortage.as_deref(),
     );
     set_disk_taint(&mut updated_node);
+    set_store_disk_condition(&mut updated_node, *sources.is_store_disk_low.borrow());
     set_network_conditions(
         &mut updated_node,
         &sources.fabric.conditions.borrow(),
@@ -248,6 +255,14 @@ fn set_disk_condition(node: &mut Object, store_full: bool, shortage: Option<&str
         set_condition(node, DISK_PRESSURE, "True", "LittleRoom", shortage);
     } else if has_condition(node, DISK_PRESSURE) {
         set_condition(node, DISK_PRESSURE, "False", "DisksHaveRoom", "the node has enough disk space");
+    }
+}
+
+fn set_store_disk_condition(node: &mut Object, is_low: bool) {
+    if is_low {
+        set_condition(node, STORE_DISK_LOW, "True", "LowSpace", "the store's disk is low on space or inodes");
+    } else if has_condition(node, STORE_DISK_LOW) {
+        set_condition(node, STORE_DISK_LOW, "False", "EnoughSpace", "the store's disk has enough space");
     }
 }
 

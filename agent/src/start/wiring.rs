@@ -255,6 +255,7 @@ fn start_node(
         paths: paths.clone(),
         ingress: ingress.clone(),
         kubelet_port,
+        is_store_disk_low: disks::store_space::watch(cluster.config.data.clone()),
         lifecycle: lifecycle.clone(),
     };
 

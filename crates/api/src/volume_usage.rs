@@ -11,12 +11,15 @@ pub const NEARLY_FULL_PERCENT: u8 = 90;
 const MIN_CHANGE_BYTES: u64 = 64 << 10;
 const MIN_CHANGE_PERCENT: u8 = 2;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeUsage {
     pub bytes: u64,
     /// Of its space or its inodes, whichever is higher. Only a volume with an enforced size has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub percent: Option<u8>,
+    /// It is a directory on a separate disk, which the node's `DiskPressure` does not cover, and that disk is nearly full.
+    #[serde(default, rename = "diskNearlyFull", skip_serializing_if = "std::ops::Not::not")]
+    pub is_disk_nearly_full: bool,
 }
 
 impl VolumeUsage {
@@ -41,6 +44,7 @@ impl VolumeUsage {
             || percent_change >= MIN_CHANGE_PERCENT
             || self.percent.is_some() != published.percent.is_some()
             || self.is_full() != published.is_full()
+            || self.is_disk_nearly_full != published.is_disk_nearly_full
             || (self.is_nearly_full() && !published.is_nearly_full())
     }
 }
@@ -51,7 +55,11 @@ mod tests {
 
     #[test]
     fn small_change_is_published_only_at_a_threshold() {
-        let usage = |percent| VolumeUsage { bytes: u64::from(percent) << 20, percent: Some(percent) };
+        let usage = |percent| VolumeUsage {
+            bytes: u64::from(percent) << 20,
+            percent: Some(percent),
+            ..VolumeUsage::default()
+        };
 
         for (before, now, expected) in [
             (50, 51, false),

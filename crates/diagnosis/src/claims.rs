@@ -4,7 +4,7 @@ use api::containers::names::display_name;
 use api::replication::{self, NodeState, Record, Status, VerificationOutcome};
 use api::skein_v1::Health;
 use api::typed::{ClaimPhase, Node, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass};
-use api::volume_usage::VolumeUsage;
+use api::volume_usage::{NEARLY_FULL_PERCENT, VolumeUsage};
 use api::{Object, keys, tmpfs};
 use control::class::{self, Class};
 use control::directory;
@@ -118,7 +118,9 @@ struct Title<'a> {
 
 fn volume_causes(reader: &Reader<'_>, title: Title<'_>, volume: &Object) -> Vec<Cause> {
     let Some(record) = Record::of(volume) else {
-        return Vec::from_iter(data_node_cause(reader, title, volume));
+        return Vec::from_iter(
+            data_node_cause(reader, title, volume).or_else(|| full_disk_cause(title, volume)),
+        );
     };
 
     let Title { namespace, name } = title;
@@ -141,6 +143,19 @@ fn volume_causes(reader: &Reader<'_>, title: Title<'_>, volume: &Object) -> Vec<
     }
 
     causes
+}
+
+fn full_disk_cause(Title { namespace, name }: Title<'_>, volume: &Object) -> Option<Cause> {
+    if !VolumeUsage::of(volume)?.is_disk_nearly_full {
+        return None;
+    }
+
+    let node = control::directory::volume_node(volume)?;
+    let message =
+        format!("The disk that holds volume {name} on node {node} is at least {NEARLY_FULL_PERCENT}% full");
+    let remedy = format!("Free space on that disk, or run 'skein volume move -n {namespace} {name} NODE'");
+
+    Some(Cause::degraded("VolumeDiskNearlyFull", &message).remedy(&remedy))
 }
 
 fn requested_volume(reader: &Reader<'_>, claim: &Object, name: &str) -> Cause {

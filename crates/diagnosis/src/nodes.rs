@@ -13,8 +13,9 @@ use crate::warnings;
 const CLIENT_LIMIT_SECONDS: i64 = 65;
 
 /// The conditions that report a problem when they are true, each with its remedy.
-const PROBLEMS: [(&str, &str); 5] = [
+const PROBLEMS: [(&str, &str); 6] = [
     ("DiskPressure", "Free disk space on the node, for example with 'skein system prune'"),
+    ("StoreDiskLow", "Enlarge that disk, or remove old stores and other files from it"),
     ("ClockSuspect", "Set the node's clock, and turn on NTP"),
     ("NetworkBlocked", "Run 'skein doctor', which prints the command that allows the traffic"),
     ("PeersUnreachable", "Repair the route or the firewall between the nodes: see 'skein doctor'"),

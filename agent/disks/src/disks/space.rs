@@ -46,7 +46,7 @@ impl Supply {
     }
 
     /// A low disk needs 50% more to recover, so that it does not flap.
-    fn is_low(&self, was_low: bool) -> bool {
+    pub(super) fn is_low(&self, was_low: bool) -> bool {
         let margin = if was_low { self.reserve / 2 } else { 0 };
         self.free < self.reserve + margin
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use agent_cluster::clock;
 use agent_cluster::cluster::Cluster;
 use agent_cluster::store::read_unversioned;
 use api::typed::PersistentVolume;
-use api::volume_usage::{ANNOTATION, VolumeUsage};
+use api::volume_usage::{ANNOTATION, NEARLY_FULL_PERCENT, VolumeUsage};
 use api::{Object, keys, replication};
 use control::{directory, features};
 use raft_store::{Entry, View};
@@ -53,14 +54,32 @@ impl Layout {
         }
     }
 
-    fn measure(self, path: &Path) -> Option<VolumeUsage> {
-        match self {
-            Layout::Directory => {
-                path.is_dir().then(|| VolumeUsage { bytes: runtime::disk_usage(path).bytes, percent: None })
+    /// `data` is the agent's data directory.
+    fn measure(self, path: &Path, data: &Path) -> Option<VolumeUsage> {
+        let space = Space::of(path)?;
+        let percent = used_percent(&space);
+
+        Some(match self {
+            Layout::Directory => VolumeUsage {
+                bytes: runtime::disk_usage(path).bytes,
+                percent: None,
+                // Some file systems report no size.
+                is_disk_nearly_full: space.capacity > 0
+                    && percent >= NEARLY_FULL_PERCENT
+                    && is_on_other_disk(path, data),
+            },
+            Layout::FileSystem => {
+                VolumeUsage { bytes: space.used, percent: Some(percent), is_disk_nearly_full: false }
             }
-            Layout::FileSystem => Space::of(path)
-                .map(|space| VolumeUsage { bytes: space.used, percent: Some(used_percent(&space)) }),
-        }
+        })
+    }
+}
+
+/// Whether both paths exist, in different file systems.
+pub fn is_on_other_disk(path: &Path, reference: &Path) -> bool {
+    match (path.metadata(), reference.metadata()) {
+        (Ok(own), Ok(other)) => own.dev() != other.dev(),
+        _ => false,
     }
 }
 
@@ -107,7 +126,7 @@ async fn measure_all(cluster: &Cluster, layout: Layout, volumes: Vec<Arc<Object>
 
     let mut total_duration = Duration::ZERO;
     for (parent, paths) in groups {
-        match run_job(Measure { layout, parent, paths }).await {
+        match run_job(Measure { layout, parent, paths, data: cluster.config.data.clone() }).await {
             Ok(Measurements { usages, duration }) => {
                 total_duration += duration;
                 for (path, usage) in usages {
@@ -158,6 +177,7 @@ pub struct Measure {
     layout: Layout,
     parent: PathBuf,
     paths: Vec<PathBuf>,
+    data: PathBuf,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -176,7 +196,7 @@ impl Job for Measure {
 
     fn run(self) -> io::Result<Measurements> {
         let started = clock::monotonic();
-        let measure = |path: PathBuf| self.layout.measure(&path).map(|usage| (path, usage));
+        let measure = |path: PathBuf| self.layout.measure(&path, &self.data).map(|usage| (path, usage));
         let usages = self.paths.into_iter().filter_map(measure).collect();
 
         Ok(Measurements { usages, duration: clock::monotonic() - started })

@@ -17,6 +17,7 @@ pub mod alert;
 mod basic_alerts;
 mod confirmation;
 pub mod delivery;
+mod explanations;
 mod formats;
 mod heartbeat;
 mod observations;
@@ -83,13 +84,22 @@ async fn notify(inspector: &Arc<Inspector>, epoch: Epoch) -> Result<(), Stopped>
 async fn keep_listing(inspector: &Arc<Inspector>, lists: watch::Sender<List>) {
     let mut changes = inspector.objects.store.objects();
     let core = |source: &dyn Source, now| diagnosis::survey(source, now, None);
+    let mut is_failing = false;
 
     loop {
         changes.mark_unchanged();
         let mut pause = MIN_INTERVAL;
         let mut interval = MIN_INTERVAL;
 
-        if let Ok(inspection) = inspector.run(Audience::Receivers, Reuse::Recent, core).await
+        let result = inspector.run(Audience::Receivers, Reuse::Recent, core).await;
+        if let Err(error) = &result
+            && !is_failing
+        {
+            warn!(%error, "cannot list the problems for notifications; will retry");
+        }
+        is_failing = result.is_err();
+
+        if let Ok(inspection) = result
             && !inspection.is_stale
         {
             let has_problems = inspection.result.iter().any(|entry| entry.health != Health::Unknown);

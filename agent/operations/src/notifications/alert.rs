@@ -89,6 +89,28 @@ impl Alert {
     }
 }
 
+/// For each cause of a problem, the alerts about the objects in its chain, from the root on. A receiver for one namespace
+/// gets no alert about a node, but may get that about the workload between the node and a route.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Explanation(Vec<Vec<AlertId>>);
+
+impl Explanation {
+    /// `None` unless every cause has an alert.
+    pub fn new(causes: Vec<Vec<AlertId>>) -> Option<Explanation> {
+        let is_complete = !causes.is_empty() && !causes.iter().any(Vec::is_empty);
+        is_complete.then_some(Explanation(causes))
+    }
+
+    pub fn alerts(&self) -> impl Iterator<Item = &AlertId> {
+        self.0.iter().flatten()
+    }
+
+    /// Whether a receiver learns of every cause, and so needs no alert about their effect.
+    pub fn is_covered(&self, is_received: impl Fn(&AlertId) -> bool) -> bool {
+        self.0.iter().all(|alerts| alerts.iter().any(&is_received))
+    }
+}
+
 /// The state of a subject that is not known to be well.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Observation {
@@ -98,8 +120,7 @@ pub enum Observation {
     /// Like `Tentative`, but it may also come and go while the problem lasts, as in a crash loop.
     Unsteady {
         alert: Alert,
-        /// The alert about its cause. A receiver that gets that one does not need this.
-        explained_by: Option<AlertId>,
+        explained_by: Option<Explanation>,
     },
     /// No problem begins with this state, but none has ended yet.
     Undecided,

@@ -1,9 +1,8 @@
-//! Turns the list of problems into alerts, and finds those that another alert explains.
+//! Turns the list of problems into alerts.
 
 #[cfg(test)]
 mod tests;
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent_cluster::store;
@@ -15,14 +14,14 @@ use api::typed::{PersistentVolume, Pod};
 use jiff::Timestamp;
 use raft_store::View;
 
-use super::alert::{Alert, AlertId, AlertName, Observation, Observations, one_line};
+use super::alert::{Alert, AlertId, AlertName, Observation, Observations};
 use super::basic_alerts;
+use super::explanations::{self, WORKLOAD_KINDS};
 use super::queue::Queue;
 use super::settings::Receiver;
 
 /// Further problems of a namespace wait until these have ended, so that one tenant cannot fill the queues.
 const MAX_PER_NAMESPACE: usize = 50;
-const MAX_NAMED_EFFECTS: usize = 5;
 /// Whoever starts a container notices if it exits this early.
 const EARLY_EXIT_SECONDS: i64 = 60;
 const SLOW_START_SECONDS: i64 = 240;
@@ -38,9 +37,6 @@ const VOLUME_REASONS: [&str; 7] = [
     "VolumeStalled",
     "VolumeUnverified",
 ];
-
-/// The subject of an explained alert. The most severe sorts first.
-type Effect<'a> = (Reverse<Option<Severity>>, &'a str);
 
 pub fn of(view: &View, list: &[Diagnosis], now: Timestamp) -> Observations {
     let announced = announced(view);
@@ -77,7 +73,7 @@ pub fn of(view: &View, list: &[Diagnosis], now: Timestamp) -> Observations {
         }
     }
 
-    add_explanations(&mut observations, list);
+    explanations::add(&mut observations, list);
     observations
 }
 
@@ -188,92 +184,12 @@ fn alert_name(object: &ObjectRef, reason: &str) -> Option<AlertName> {
         (CLUSTER_KIND | "AddressPool", _) => AlertName::ClusterDegraded,
         ("Credential", _) => AlertName::CredentialExpiring,
         ("Secret", _) => AlertName::CertificateExpiring,
-        ("Node", "DiskPressure") => AlertName::DiskFilling,
+        ("Node", "DiskPressure" | "StoreDiskLow") => AlertName::DiskFilling,
         ("Node", _) => AlertName::NodeDegraded,
-        ("Deployment" | "StatefulSet" | "DaemonSet" | "ReplicaSet" | "ReplicationController" | "Pod", _) => {
-            AlertName::WorkloadUnhealthy
-        }
+        (kind, _) if WORKLOAD_KINDS.contains(&kind) => AlertName::WorkloadUnhealthy,
         ("Job" | "CronJob", _) => AlertName::JobUnhealthy,
         ("PersistentVolume" | "PersistentVolumeClaim", _) => AlertName::ClaimUnhealthy,
         ("Service" | "Ingress" | "Gateway" | "HTTPRoute" | "GRPCRoute", _) => AlertName::RouteUnhealthy,
         _ => AlertName::ObjectUnhealthy,
     })
-}
-
-/// Links each alert to that of its cause, whose summary then names what it affects.
-fn add_explanations(observations: &mut Observations, list: &[Diagnosis]) {
-    let explanations = explanations(observations, list);
-    let mut effects: BTreeMap<&AlertId, BTreeSet<Effect<'_>>> = BTreeMap::new();
-
-    for (id, cause_id) in &explanations {
-        if let Some(Observation::Unsteady { explained_by, .. }) = observations.get_mut(id) {
-            *explained_by = Some(cause_id.clone());
-        }
-
-        // A route leads to a Service, that to a workload, and that to a node or a volume.
-        let chain = std::iter::successors(Some(cause_id), |id| explanations.get(*id)).take(4);
-        if let Some(root) = chain.last()
-            && !id.subject.starts_with("cluster/")
-        {
-            let severity = observations.get(id).and_then(Observation::alert).and_then(|alert| alert.severity);
-            effects.entry(root).or_default().insert((Reverse(severity), &id.subject));
-        }
-    }
-
-    for (id, subjects) in effects {
-        let Some(alert) = observations.get_mut(id).and_then(Observation::alert_mut) else { continue };
-        let named: Vec<&str> = subjects.iter().map(|(_, subject)| *subject).take(MAX_NAMED_EFFECTS).collect();
-        let rest = match subjects.len() - named.len() {
-            0 => String::new(),
-            count => format!(" and {count} more"),
-        };
-
-        alert.summary = one_line(&format!("{} It affects {}{rest}.", alert.summary, named.join(", ")));
-    }
-}
-
-/// For each unsteady alert whose worst causes all have an alert that is as severe, the alert of the first.
-fn explanations(observations: &Observations, list: &[Diagnosis]) -> BTreeMap<AlertId, AlertId> {
-    let mut by_subject: BTreeMap<&str, Vec<&Alert>> = BTreeMap::new();
-    for alert in observations.values().filter_map(Observation::alert) {
-        by_subject.entry(&alert.id.subject).or_default().push(alert);
-    }
-
-    // A chain passes through pods, but not through their workload.
-    let mut pod_owners: BTreeMap<&ObjectRef, &ObjectRef> = BTreeMap::new();
-    for entry in list {
-        for link in entry.causes.iter().filter_map(|cause| cause.chain.get(1)) {
-            let is_workload = alert_name(&entry.object, "") == Some(AlertName::WorkloadUnhealthy);
-            if is_workload && link.object.is_builtin(Pod::KIND.kind) {
-                pod_owners.insert(&link.object, &entry.object);
-            }
-        }
-    }
-
-    let explain = |own: &Alert, cause: &RootCause| {
-        let objects = cause
-            .chain
-            .iter()
-            .rev()
-            .map(|link| pod_owners.get(&link.object).copied().unwrap_or(&link.object));
-        let subjects = objects.map(ObjectRef::path).filter(|subject| *subject != own.id.subject);
-        let mut alerts = subjects.filter_map(|subject| by_subject.get(subject.as_str())).flatten();
-
-        alerts.find(|alert| alert.severity >= own.severity).map(|alert| alert.id.clone())
-    };
-
-    let mut explanations = BTreeMap::new();
-    for entry in list {
-        let own_alerts = by_subject.get(entry.object.path().as_str()).into_iter().flatten();
-        for own in own_alerts.filter(|alert| !alert.id.name.is_basic()) {
-            let faults = entry.causes.iter().filter(|cause| cause.health == entry.health);
-            let causes: Option<Vec<AlertId>> = faults.map(|cause| explain(own, cause)).collect();
-
-            if let Some(first) = causes.into_iter().flatten().next() {
-                explanations.insert(own.id.clone(), first);
-            }
-        }
-    }
-
-    explanations
 }

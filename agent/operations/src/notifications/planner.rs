@@ -165,12 +165,13 @@ fn select<'a>(
     // An older leader could not read a queue with the newer alerts.
     let is_available = |alert: &&Alert| alert.id.name.is_basic() || view.version() >= features::ALL_ALERTS;
     let select = |alert: Option<&Alert>| receiver.select(alert.filter(is_available)?);
+    let is_received = |id: &AlertId| select(observations.get(id).and_then(Observation::alert)).is_some();
 
     let mut problems = Problems::new();
     for (id, alert) in confirmed {
         let is_explained = match observations.get(id) {
-            Some(Observation::Unsteady { explained_by: Some(cause), .. }) => {
-                select(observations.get(cause).and_then(Observation::alert)).is_some()
+            Some(Observation::Unsteady { explained_by: Some(explanation), .. }) => {
+                explanation.is_covered(is_received)
             }
             _ => false,
         };

@@ -43,7 +43,9 @@ fn describe(bed: &Bed, list: &[Diagnosis]) -> Vec<String> {
         let line = format!("{:?} {} {reason}", id.name, id.subject);
 
         match &observation {
-            Observation::Unsteady { explained_by: Some(cause), .. } => format!("{line} {}", cause.subject),
+            Observation::Unsteady { explained_by: Some(explanation), .. } => {
+                format!("{line} {}", explanation.alerts().next().unwrap().subject)
+            }
             _ => line,
         }
     };
@@ -85,6 +87,52 @@ fn dead_node_explains_and_names_its_effects() {
     let observations = of(&bed.view(), &list, NOW);
     let summary = &observations.values().next().unwrap().alert().unwrap().summary;
     assert!(summary.ends_with("cannot reach it. It affects statefulset/shop/db."), "{summary}");
+}
+
+/// The subjects that need an alert of their own, for a receiver that gets only those of one namespace.
+fn unexplained_in(namespace: &str, observations: &Observations) -> Vec<String> {
+    let is_received = |id: &AlertId| {
+        observations[id].alert().is_some_and(|alert| alert.namespace.as_deref() == Some(namespace))
+    };
+    let is_explained = |id: &AlertId| match &observations[id] {
+        Observation::Unsteady { explained_by: Some(explanation), .. } => explanation.is_covered(is_received),
+        _ => false,
+    };
+
+    observations
+        .keys()
+        .filter(|id| is_received(id) && !is_explained(id))
+        .map(|id| id.subject.clone())
+        .collect()
+}
+
+#[test]
+fn workload_on_a_dead_node_explains_its_routes_to_its_namespace() {
+    let mut bed = Bed::new(&["a", "b"]);
+    bed.change("Node", "b", |node| *node = with_health(node, health::Health::Dead, Timestamp::UNIX_EPOCH));
+
+    let list = [
+        entry(Health::Failing, "NodeDown", "Node/b"),
+        entry(Health::Failing, "NodeDown", "Ingress/shop/db Service/shop/db Pod/shop/db-0 Node/b"),
+        entry(Health::Failing, "NodeDown", "Service/shop/db Pod/shop/db-0 Node/b"),
+        entry(Health::Failing, "NodeDown", "StatefulSet/shop/db Pod/shop/db-0 Node/b"),
+    ];
+    let observations = of(&bed.view(), &list, NOW);
+    assert_eq!(unexplained_in("shop", &observations), ["statefulset/shop/db"]);
+
+    let id = AlertId { name: AlertName::WorkloadUnhealthy, subject: "statefulset/shop/db".into() };
+    let summary = &observations[&id].alert().unwrap().summary;
+    assert!(summary.ends_with("It affects ingress/shop/db, service/shop/db."), "{summary}");
+}
+
+#[test]
+fn one_of_two_alerts_that_explain_each_other_is_sent() {
+    let list = [
+        entry(Health::Failing, "NoEndpoints", "Service/shop/a Service/shop/b"),
+        entry(Health::Failing, "NoEndpoints", "Service/shop/b Service/shop/a"),
+    ];
+
+    assert_eq!(unexplained_in("shop", &of(&Bed::new(&[]).view(), &list, NOW)), ["service/shop/b"]);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use agent_cluster::testing::Bed;
 use api::skein_v1::{AlertFilter, Severity};
 
 use super::*;
-use crate::notifications::alert::AlertName;
+use crate::notifications::alert::{AlertName, Explanation};
 use crate::notifications::confirmation::{PATIENCE_MS, RECOVERY_MS, WINDOW_MS};
 
 const REFUSAL: &str = "400";
@@ -53,7 +53,8 @@ impl Fixture {
     fn break_workload(&mut self, reason: &str, severity: Severity, dead_node: Option<&str>) {
         let id = AlertId { name: AlertName::WorkloadUnhealthy, subject: "web".into() };
         let alert = Alert::new(id.clone(), reason, "").with_severity(severity).in_namespace("shop");
-        let explained_by = dead_node.map(|node| AlertId { name: AlertName::NodeDown, subject: node.into() });
+        let cause = dead_node.map(|node| AlertId { name: AlertName::NodeDown, subject: node.into() });
+        let explained_by = Explanation::new(vec![Vec::from_iter(cause)]);
 
         self.observations.insert(id, Observation::Unsteady { alert, explained_by });
     }

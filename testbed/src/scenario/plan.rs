@@ -115,7 +115,7 @@ impl Plan {
 
     /// An outage budget was chosen for short faults, which a held one would exceed.
     pub fn with_outage_budget(self, has_budget: bool) -> Plan {
-        Plan { held: self.held.filter(|_| !has_budget), ..self }
+        if has_budget { Plan { held: None, ..self } } else { self }
     }
 
     fn next_theme(&mut self) -> Theme {

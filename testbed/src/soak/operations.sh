@@ -181,6 +181,30 @@ repeat_ingress() {
     skein delete ingress "$name"
 }
 
+repeat_diagnosis() {
+    apply <<YAML
+{apiVersion: networking.k8s.io/v1, kind: Ingress, spec: {rules: [$(ingress_rule "$name")]},
+  metadata: {name: $name, annotations: {nginx.ingress.kubernetes.io/backend-protocol: HTTPS}}}
+YAML
+    eventually prints 502 fetch --include --header "host: $name.test" "http://$address/"
+    prints 'status 502' skein why "ingress/$name"
+    skein delete ingress "$name"
+    prints problems skein why --all-namespaces --output json
+}
+
+repeat_receiver() {
+    skein notifications add "$name" http://127.0.0.1:1/
+    apply <<YAML
+{apiVersion: apps/v1, kind: Deployment, metadata: {name: $name}, spec: {selector: {matchLabels: {app: $name}}, progressDeadlineSeconds: 1,
+  template: {metadata: {labels: {app: $name}}, spec: {nodeSelector: {disk: missing}, containers: [{$server}]}}}}
+YAML
+    eventually prints "default/$name" skein notifications ls
+
+    # The receiver is removed with an undelivered alert.
+    skein notifications rm "$name"
+    skein delete deployment "$name"
+}
+
 repeat_service_and_policy() {
     apply <<YAML
 {apiVersion: v1, kind: Service, metadata: {name: $name}, spec: {type: NodePort, selector: {app: steady}, ports: [{port: 8080}]}}

@@ -11,6 +11,7 @@ pub mod members;
 pub mod monitoring;
 pub mod notifications;
 mod overload;
+mod problems;
 pub mod real_machines;
 pub mod released;
 mod retention;

@@ -8,6 +8,7 @@ pub mod gateway;
 pub mod images;
 pub mod ingress;
 pub mod leaks;
+pub mod receiver;
 pub mod registry_client;
 pub mod services;
 pub mod shell;

@@ -1,7 +1,5 @@
 //! Notifications and the heartbeat, with receivers in the testbed's external network.
 
-mod receiver;
-
 use std::time::Duration;
 
 use agent_cluster::identity::pki;
@@ -14,9 +12,9 @@ use testbed::KillMode;
 
 use crate::support::cases::{cases, run_in_order};
 use crate::support::disks::{fill_store_disk, free_store_disk, with_small_disks, write_large_map};
+use crate::support::receiver::{Behavior, Receiver};
 use crate::support::shell::{expect_exit, expect_success, sh, try_sh};
 use crate::support::world::{World, web_deployment};
-use receiver::{Behavior, Receiver};
 
 /// Part of every URL and token.
 const SECRET: &str = "hunter2";
@@ -194,6 +192,10 @@ fn next_leader_sends_what_the_dead_one_noticed(fixture: &Fixture) {
     for change in &changes {
         fixture.until_told(json, change);
     }
+
+    let has_cause =
+        json.requests("/").iter().any(|request| request.body.contains("No node has the label no=node"));
+    assert!(has_cause, "the alert of the rollout names the cause that 'why' knows");
 
     for path in ["/slack/", "/ntfy/"] {
         let is_told =

@@ -4,10 +4,12 @@ use serde_json::json;
 
 use super::release::FOURTH_RELEASE;
 use super::{
-    cluster_of_release, keeps_workloads, pod_on, upgrade, upgrade_all, upgrade_by_own_command,
-    upgrades_one_node_and_rolls_back,
+    HOSTS, cluster_of_release, keeps_workloads, pod_on, until_version_is_raised, upgrade, upgrade_all,
+    upgrade_by_own_command, upgrades_one_node_and_rolls_back,
 };
+use crate::support::receiver::Receiver;
 use crate::support::shell::sh;
+use crate::support::world::web_deployment;
 
 #[test]
 fn rolling_upgrade_disturbs_no_pod() {
@@ -53,4 +55,52 @@ fn exec_files_of_a_running_pod_disappear_and_stop_accumulating() {
     // A probe has a file while it starts.
     world.until("no file is left", || exec_files().is_empty());
     assert_eq!(container(), container_before);
+}
+
+#[test]
+fn receiver_keeps_its_open_alert_and_its_format() {
+    let world = &cluster_of_release(FOURTH_RELEASE);
+    let receiver = Receiver::start(world, 9080);
+    sh(world, 0, &format!("skein notifications add old {}", receiver.url));
+
+    let rollout_changes = || {
+        let mut changes = receiver.changes();
+        changes.retain(|change| change.contains("deployment/"));
+        changes
+    };
+    let fail_rollout = |name: &str| {
+        let mut stuck = web_deployment(name, 1);
+        stuck["spec"]["progressDeadlineSeconds"] = json!(1);
+        stuck["spec"]["template"]["spec"]["nodeSelector"] = json!({"no": "node"});
+        world.apply(0, &stuck);
+        world.until(name, || rollout_changes().iter().any(|change| change.contains(name)));
+    };
+
+    fail_rollout("before");
+    for index in 0..HOSTS - 1 {
+        upgrade(world, index, false);
+    }
+    fail_rollout("during");
+    upgrade(world, HOSTS - 1, false);
+    until_version_is_raised(world);
+    fail_rollout("after");
+
+    sh(world, 0, "skein delete deployment before");
+    world.until("the old alert ends", || rollout_changes().last().unwrap().starts_with("resolved"));
+
+    // A leader that stops just after a delivery leaves the message to be sent again.
+    let mut changes = rollout_changes();
+    changes.dedup();
+    let expected = [("firing", "before"), ("firing", "during"), ("firing", "after"), ("resolved", "before")];
+    assert_eq!(
+        changes,
+        expected.map(|(status, name)| format!("{status} RolloutFailed deployment/default/{name} TimedOut"))
+    );
+
+    for request in receiver.requests("/") {
+        let mut fields: Vec<String> =
+            request.json()["alerts"][0].as_object().unwrap().keys().cloned().collect();
+        fields.sort();
+        assert_eq!(fields, ["name", "reason", "status", "subject", "summary", "time"]);
+    }
 }

@@ -25,6 +25,7 @@ struct Track {
     window_start_ms: u64,
     /// The most severe alert of the current window.
     worst: Option<Alert>,
+    worst_seen_ms: u64,
     confirmed: Option<Alert>,
     absent_since_ms: Option<u64>,
     is_explained: bool,
@@ -32,7 +33,14 @@ struct Track {
 
 impl Track {
     fn new(now_ms: u64, is_explained: bool) -> Track {
-        Track { window_start_ms: now_ms, worst: None, confirmed: None, absent_since_ms: None, is_explained }
+        Track {
+            window_start_ms: now_ms,
+            worst: None,
+            worst_seen_ms: now_ms,
+            confirmed: None,
+            absent_since_ms: None,
+            is_explained,
+        }
     }
 
     fn observe(&mut self, alert: &Alert, is_explained: bool, now_ms: u64) {
@@ -45,7 +53,15 @@ impl Track {
         // Among equally severe alerts, keeping the reason saves a message.
         let known_reason = self.confirmed.as_ref().map(|confirmed| confirmed.reason.as_str());
         let rank = |alert: &Alert| (alert.severity, known_reason == Some(alert.reason.as_str()));
-        if self.worst.as_ref().is_none_or(|worst| rank(alert) >= rank(worst)) {
+
+        // A cause that was repaired early in the window must not be announced at its end.
+        let is_absent = now_ms >= self.worst_seen_ms + RECOVERY_MS;
+        let is_repaired = |worst: &Alert| {
+            is_absent && worst.reason != alert.reason && known_reason != Some(worst.reason.as_str())
+        };
+
+        if self.worst.as_ref().is_none_or(|worst| rank(alert) >= rank(worst) || is_repaired(worst)) {
+            self.worst_seen_ms = now_ms;
             self.worst = Some(alert.clone());
         }
 

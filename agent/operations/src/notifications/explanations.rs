@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::skein_v1::{Diagnosis, ObjectRef, RootCause, Severity};
 use api::typed::Pod;
 
-use super::alert::{Alert, AlertId, Explanation, Observation, Observations, one_line};
+use super::alert::{Alert, AlertId, AlertName, Explanation, Observation, Observations, one_line};
 
 const MAX_NAMED_EFFECTS: usize = 5;
 pub const WORKLOAD_KINDS: [&str; 6] =
@@ -26,7 +26,7 @@ pub fn add(observations: &mut Observations, list: &[Diagnosis]) {
         let Some(Observation::Unsteady { alert, explained_by }) = observations.get_mut(id) else { continue };
         *explained_by = Some(explanation.clone());
 
-        if !id.subject.starts_with("cluster/") {
+        if !id.subject.starts_with("cluster/") && !id.subject.starts_with("node/") {
             for cause in all_causes(&explanations, explanation) {
                 effects.entry(cause).or_default().insert((Reverse(alert.severity), &id.subject));
             }
@@ -74,9 +74,12 @@ fn find(observations: &Observations, list: &[Diagnosis]) -> Explanations {
     let alerts_along = |cause: &RootCause, own: &Alert| -> Vec<AlertId> {
         let links = cause.chain.iter().rev();
         let objects = links.map(|link| pod_owners.get(&link.object).copied().unwrap_or(&link.object));
-        let subjects = objects.map(ObjectRef::path).filter(|subject| *subject != own.id.subject);
+        let subjects = objects.map(ObjectRef::path);
         let alerts = subjects.filter_map(|subject| by_subject.get(subject.as_str())).flatten();
 
+        // The verdict on a node also covers the symptoms that it reports itself.
+        let alerts = alerts
+            .filter(|alert| alert.id.subject != own.id.subject || alert.id.name == AlertName::NodeUnfit);
         alerts.filter(|alert| alert.severity >= own.severity).map(|alert| alert.id.clone()).collect()
     };
 

@@ -175,6 +175,7 @@ fn alert_name(object: &ObjectRef, reason: &str) -> Option<AlertName> {
     }
 
     Some(match (object.kind.as_str(), reason) {
+        ("MutatingWebhookConfiguration" | "ValidatingWebhookConfiguration", _) => AlertName::ObjectUnhealthy,
         // A workload that is scaled to zero has been stopped.
         (_, "NoReplicas") | ("Deployment", "RolledBack") => return None,
         ("Node", _) if NODE_REASONS.contains(&reason) => return None,

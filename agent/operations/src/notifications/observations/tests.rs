@@ -223,3 +223,19 @@ fn slow_start_is_not_announced_at_first() {
         assert_eq!(describe(&bed, &list), [format!("WorkloadUnhealthy pod/default/web {expected}")]);
     }
 }
+
+#[test]
+fn unfit_node_explains_its_own_symptoms() {
+    let mut bed = Bed::new(&["a", "b"]);
+    bed.change("Node", "b", |node| {
+        *node = health::with_verdict(node, Some(api::fitness::Cause::StoreFull), NOW)
+    });
+
+    let mut node = entry(Health::Failing, "NodeUnfit", "Node/b");
+    node.causes.extend(entry(Health::Degraded, "DiskPressure", "Node/b").causes);
+
+    assert_eq!(
+        describe(&bed, &[node]),
+        ["NodeUnfit node/b StoreFull", "DiskFilling node/b DiskPressure node/b"]
+    );
+}

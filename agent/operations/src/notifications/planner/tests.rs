@@ -464,3 +464,13 @@ fn refused_message_is_shortened_and_blocks_no_later_one() {
     fixture.finish(&delivery, None);
     assert_eq!(fixture.changes_within(WINDOW_MS), ["a Firing host3 Dead"]);
 }
+
+#[test]
+fn repaired_cause_gives_way_to_a_milder_one() {
+    let mut fixture = Fixture::new(&["a"]);
+    fixture.break_workload("MissingConfigMap", Severity::Critical, None);
+    assert_eq!(fixture.changes_within(15_000), [""; 0]);
+
+    fixture.break_workload("MissingService", Severity::Warning, None);
+    assert_eq!(fixture.changes_within(3 * WINDOW_MS), ["a Firing web MissingService"]);
+}

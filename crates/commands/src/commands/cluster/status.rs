@@ -102,8 +102,10 @@ async fn print_problems(client: &Client) {
 
     let mut lines = Vec::new();
     for problem in &list.problems {
-        let mut faults = report::faults(problem);
-        if let Some(cause) = faults.find(|cause| !NOTED_REASONS.contains(&cause.reason.as_str())) {
+        // The notes name an unfit node, but not the workloads that it affects.
+        let is_noted = |reason: &str| problem.object.namespace.is_empty() && NOTED_REASONS.contains(&reason);
+
+        if let Some(cause) = report::faults(problem).find(|cause| !is_noted(&cause.reason)) {
             lines.push(output::one_line(&format!("{}: {}", problem.object.path(), cause.message)));
         }
     }

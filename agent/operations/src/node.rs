@@ -3,6 +3,7 @@
 //!
 //! The object is written only when something changes. There is no heartbeat.
 
+mod disk_hangs;
 mod rule_failures;
 pub mod shutdown;
 
@@ -51,6 +52,9 @@ pub const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
 /// The condition of a node whose store has a separate disk, which is nearly full.
 const STORE_DISK_LOW: &str = "StoreDiskLow";
 
+/// The condition of a node whose store's writes take very long.
+const STORE_DISK_HANGS: &str = "StoreDiskHangs";
+
 /// The maximum number of pods on a node (Kubernetes' default).
 const MAX_PODS: u32 = 110;
 
@@ -72,6 +76,7 @@ struct Problems {
     disk_shortage: Option<String>,
     /// The packet rules cannot be changed.
     rules_failure: Option<String>,
+    has_disk_hung: bool,
 }
 
 /// Keeps this node's Node object up to date until the process ends.
@@ -84,6 +89,7 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
     let mut published_addresses = sources.fabric.published_addresses.clone();
     let mut disk_full = cluster.store.disk_full();
     let mut is_store_disk_low = sources.is_store_disk_low.clone();
+    let mut has_disk_hung = disk_hangs::watch(cluster.clone());
     let mut shutdown = sources.lifecycle.shutdown.subscribe();
     let mut ingress = sources.ingress.subscribe();
     let mut kubelet_port = sources.kubelet_port.clone();
@@ -97,6 +103,7 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
         let problems = Problems {
             disk_shortage: shortage.borrow().clone(),
             rules_failure: rules_failure.borrow().clone(),
+            has_disk_hung: *has_disk_hung.borrow(),
         };
         if is_member && let Some(transaction) = status_update(&sources, &view, &problems) {
             match cluster.store.transact(transaction.build(), None).await {
@@ -116,6 +123,7 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
             _ = published_addresses.changed() => {}
             _ = disk_full.changed() => {}
             Ok(()) = is_store_disk_low.changed() => {}
+            Ok(()) = has_disk_hung.changed() => {}
             _ = shortage.changed() => {}
             _ = shutdown.changed() => {}
             _ = ingress.changed() => {}
@@ -176,6 +184,7 @@ fn with_current_status(sources: &StatusSources, node: &Object, problems: &Proble
     );
     set_disk_taint(&mut updated_node);
     set_store_disk_condition(&mut updated_node, *sources.is_store_disk_low.borrow());
+    set_disk_hang_condition(&mut updated_node, problems.has_disk_hung);
     set_network_conditions(
         &mut updated_node,
         &sources.fabric.conditions.borrow(),
@@ -263,6 +272,26 @@ fn set_store_disk_condition(node: &mut Object, is_low: bool) {
         set_condition(node, STORE_DISK_LOW, "True", "LowSpace", "the store's disk is low on space or inodes");
     } else if has_condition(node, STORE_DISK_LOW) {
         set_condition(node, STORE_DISK_LOW, "False", "EnoughSpace", "the store's disk has enough space");
+    }
+}
+
+fn set_disk_hang_condition(node: &mut Object, has_hung: bool) {
+    if has_hung {
+        set_condition(
+            node,
+            STORE_DISK_HANGS,
+            "True",
+            "SlowWrites",
+            "writes to the store's disk take more than 15 seconds",
+        );
+    } else if has_condition(node, STORE_DISK_HANGS) {
+        set_condition(
+            node,
+            STORE_DISK_HANGS,
+            "False",
+            "NoSlowWrites",
+            "no write to the store's disk has hung lately",
+        );
     }
 }
 

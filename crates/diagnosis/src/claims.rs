@@ -291,7 +291,12 @@ fn data_node_cause(reader: &Reader<'_>, title: Title<'_>, volume: &Object) -> Op
                 .remedy(&remedy)
                 .continued_by(&nodes::traced_outage(reader, &node)?);
             // The containers of a node that is not dead keep running.
-            Some(if NodeHealth::of(&node) == NodeHealth::Dead { cause } else { cause.at_most_degraded() })
+            let repair = format!("Repair the node: see 'skein why node/{name}'");
+            Some(if NodeHealth::of(&node) == NodeHealth::Dead {
+                cause
+            } else {
+                cause.at_most_degraded().remedy(&repair)
+            })
         }
         Err(Unreadable::Missing) => {
             Some(unavailable("is not in the cluster").remedy(&remedy).via(missing_link(Node::KIND, "", name)))

@@ -5,7 +5,9 @@ use std::rc::Rc;
 
 use api::Object;
 use api::skein_v1::Health;
-use api::typed::{DnsPolicy, Network, NetworkPolicy, Pod, Protocol, Service, ServicePort};
+use api::typed::{
+    DnsPolicy, Network, NetworkPolicy, Pod, Protocol, Service, ServicePort, ServiceType, TrafficPolicy,
+};
 use serde_json::Value;
 
 use crate::finding::{Cause, Finding, link, listed, named_link, softened, summed, worst};
@@ -16,6 +18,8 @@ use crate::source::{Direction, Peer, Port};
 
 /// The most endpoints for which the policies are checked.
 const MAX_CHECKED_ENDPOINTS: usize = 20;
+/// Stands for any client outside the cluster. It is reserved for documentation.
+const EXTERNAL_CLIENT: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const DNS_PORT: Port<'static> = Port { protocol: Protocol::UDP, number: 53 };
 
 /// A port of a Service.
@@ -122,9 +126,70 @@ fn service_causes(reader: &Reader<'_>, pod: &Object, service: &Object, wanted_po
         Some(cause) => vec![cause],
         None => policy_blockages(reader, pod, service, port, &state),
     };
+    causes.extend(missing_local_endpoint(pod, service, &state));
     causes.extend(state.causes.iter().filter(|cause| state.affects_connections(cause)).cloned());
 
     Finding::new(state.summary(), causes).traced(Service::KIND, service)
+}
+
+fn missing_local_endpoint(pod: &Object, service: &Object, state: &PortState) -> Option<Cause> {
+    let node = Pod::of(pod).spec().node_name();
+    let is_local = Service::of(service).spec().internal_traffic_policy() == TrafficPolicy::Local
+        && !services::is_headless(service);
+    if !is_local || state.ready.is_empty() || state.ready.iter().any(|target| target.node == node) {
+        return None;
+    }
+
+    let message = format!(
+        "Service {} has 'internalTrafficPolicy: Local', and no ready endpoint on node {node}",
+        service.name()
+    );
+    Some(
+        Cause::failing("NoLocalEndpoint", &message)
+            .remedy("Remove that setting, or run one of its pods on every node"),
+    )
+}
+
+/// The cause if NetworkPolicies keep every client outside the cluster from the first endpoint of a published port.
+pub fn external_blockage(
+    reader: &Reader<'_>,
+    service: &Object,
+    port: ServicePort<'_>,
+    state: &PortState,
+) -> Option<Cause> {
+    if !matches!(Service::of(service).spec().type_(), ServiceType::NodePort | ServiceType::LoadBalancer) {
+        return None;
+    }
+
+    let namespace = service.namespace();
+    let target = state.ready.first()?;
+    let pod = reader.get(Pod::KIND, namespace, &target.pod).ok()?;
+    let port = Port { protocol: services::protocol(port), number: target.port };
+
+    let policies =
+        reader.blocking_policies(&pod, Direction::Ingress, Peer::Address(EXTERNAL_CLIENT), port)?;
+    let first = policies.first()?;
+    let mut objects =
+        policies.iter().filter_map(|name| reader.get(NetworkPolicy::KIND, namespace, name).ok());
+    if objects.any(|policy| admits_some_addresses(&policy)) {
+        return None;
+    }
+
+    let message = format!(
+        "Service {} is published, but these NetworkPolicies admit no client outside the cluster: {}",
+        service.name(),
+        listed(&policies)
+    );
+    Some(
+        Cause::degraded("ExternalBlockedByPolicy", &message)
+            .remedy("Add an ingress rule with an ipBlock, or use the type ClusterIP")
+            .via(named_link(NetworkPolicy::KIND, namespace, first, "has no rule for outside addresses")),
+    )
+}
+
+fn admits_some_addresses(policy: &Object) -> bool {
+    let rules = NetworkPolicy::of(policy).spec().ingress();
+    rules.flat_map(|rule| rule.from()).any(|peer| peer.ip_block().exists())
 }
 
 fn network_blockage(reader: &Reader<'_>, pod: &Object, service: &Object, state: &PortState) -> Option<Cause> {

@@ -52,6 +52,7 @@ const DELETION_SECONDS: i64 = 600;
 pub fn is_suspect(object: &Object) -> bool {
     object.is_deleting()
         || has_failed_phase(object)
+        || has_false_ready_field(object)
         || conditions(object).any(|entry| condition_cause(entry).is_some())
 }
 
@@ -61,6 +62,9 @@ pub fn examine(reader: &Reader<'_>, kind: &Kind, object: &Object) -> Finding {
     if has_failed_phase(object) {
         let message = format!("Its phase is {}. {}", phase(object), object.text("/status/message"));
         causes.push(Cause::failing("PhaseFailed", &message));
+    }
+    if has_false_ready_field(object) {
+        causes.push(Cause::failing("NotReady", "Its status has 'ready: false'"));
     }
 
     causes.extend(deletion_cause(reader, object));
@@ -113,6 +117,10 @@ fn phase(object: &Object) -> &str {
 
 fn has_failed_phase(object: &Object) -> bool {
     matches!(phase(object), "Failed" | "Error")
+}
+
+fn has_false_ready_field(object: &Object) -> bool {
+    object.0["status"]["ready"] == false
 }
 
 /// The status that a condition should have, if its type tells.

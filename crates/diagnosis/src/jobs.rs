@@ -116,7 +116,13 @@ fn examine_last_jobs(reader: &Reader<'_>, cron_job: &Object) -> Finding {
     }
 
     let Some(job) = newest.and_then(|job| reader.get(Job::KIND, namespace, &job.name).ok()) else {
-        return Finding::healthy("it has no Job at the moment");
+        // A date such as 30 February is a common way to allow only manual runs.
+        let is_never_due = runs_after(cron_job, reader.now()).is_some_and(|mut runs| runs.next().is_none());
+        return Finding::healthy(if is_never_due {
+            "its schedule is never due"
+        } else {
+            "it has no Job at the moment"
+        });
     };
 
     let mut causes = examine(reader, &job).traced(Job::KIND, &job);

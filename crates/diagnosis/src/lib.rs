@@ -44,14 +44,16 @@ mod summary;
 mod tests;
 mod traffic;
 mod warnings;
+mod webhooks;
 mod workloads;
 
 use api::Kind;
 use api::skein_v1::{ClusterPart, Diagnosis};
-use api::typed::{Pod, Secret};
+use api::typed::{Namespace, Pod, Secret};
 use jiff::Timestamp;
 
 pub use connections::Destination;
+use finding::Finding;
 pub use list::{problems, survey};
 use reader::Reader;
 pub use source::{Certificate, ClusterFacts, Direction, Peer, Port, Separation, Source};
@@ -70,6 +72,9 @@ pub fn of_object(
     let finding = if kind == Secret::KIND {
         let exists = reader.may_get(kind, namespace, name) && !reader.is_missing(kind, namespace, name);
         exists.then(|| certificates::examine_secret(&reader, namespace, name))?
+    } else if kind == Namespace::KIND {
+        let own = rules::examine(&reader, kind, &*reader.get(kind, "", name).ok()?);
+        Finding::new(own.summary, own.causes.into_iter().chain(list::namespace_cause(source, now, name)))
     } else {
         rules::examine(&reader, kind, &*reader.get(kind, namespace, name).ok()?)
     };

@@ -7,7 +7,7 @@ use api::skein_v1::{ClusterPart, Diagnosis, Health, Problems};
 use api::typed::{CertificateSigningRequest, Namespace, PersistentVolume, Pod, Secret};
 use jiff::Timestamp;
 
-use crate::finding::reference;
+use crate::finding::{Cause, reference};
 use crate::reader::Reader;
 use crate::source::Source;
 use crate::summary::Summary;
@@ -56,6 +56,16 @@ pub fn survey(source: &dyn Source, now: Timestamp, namespace: Option<&str>) -> V
         (Reverse(entry.health.severity()), entry.object != quorum, entry.object.clone())
     });
     entries
+}
+
+/// Sums up the faults of the objects in a namespace.
+pub(crate) fn namespace_cause(source: &dyn Source, now: Timestamp, namespace: &str) -> Option<Cause> {
+    let entries = survey(source, now, Some(namespace));
+    let worst =
+        entries.iter().find(|entry| entry.health.is_fault() && entry.object.namespace == namespace)?;
+    let message = format!("It has objects with problems, such as {}", worst.object.path());
+
+    Some(Cause::degraded("ObjectsUnhealthy", &message).remedy(&format!("See 'skein why -n {namespace}'")))
 }
 
 /// Whether the objects of a kind can tell of a problem. A signing request that is refused is none.

@@ -3,7 +3,7 @@
 use api::Object;
 use api::typed::ConditionStatus::{False, True, Unknown};
 use api::typed::Node;
-use control::health::Health;
+use control::health::{Health, UNREACHABLE_PEERS};
 
 use crate::finding::{Cause, Finding, link};
 use crate::reader::{Reader, condition};
@@ -12,10 +12,14 @@ use crate::warnings;
 /// A node repeats the event `ClientLimitReached` every 30 seconds while that lasts.
 const CLIENT_LIMIT_SECONDS: i64 = 65;
 
+const DISK_HANGS: &str = "StoreDiskHangs";
+const DISK_HANGS_REMEDY: &str = "Check the disk and 'dmesg' on the node, or drain it";
+
 /// The conditions that report a problem when they are true, each with its remedy.
-const PROBLEMS: [(&str, &str); 6] = [
+const PROBLEMS: [(&str, &str); 7] = [
     ("DiskPressure", "Free disk space on the node, for example with 'skein system prune'"),
     ("StoreDiskLow", "Enlarge that disk, or remove old stores and other files from it"),
+    (DISK_HANGS, DISK_HANGS_REMEDY),
     ("ClockSuspect", "Set the node's clock, and turn on NTP"),
     ("NetworkBlocked", "Run 'skein doctor', which prints the command that allows the traffic"),
     ("PeersUnreachable", "Repair the route or the firewall between the nodes: see 'skein doctor'"),
@@ -33,7 +37,12 @@ pub fn examine(reader: &Reader<'_>, node: &Object) -> Finding {
         for (problem, remedy) in PROBLEMS {
             if let Some(entry) = condition(node, problem, True) {
                 let message = format!("Node {name} reports {problem}: {}", entry.message());
-                causes.push(Cause::degraded(problem, &message).remedy(remedy));
+                let cause = Cause::degraded(problem, &message).remedy(remedy);
+                causes.push(if problem == "PeersUnreachable" {
+                    blamed_on_peers(reader, node, cause)
+                } else {
+                    cause
+                });
             }
         }
 
@@ -72,6 +81,18 @@ pub fn blamed_on(reader: &Reader<'_>, name: &str, cause: Cause) -> Cause {
     }
 }
 
+/// Continues the chain to a peer that a node cannot reach, if none of those is ready.
+fn blamed_on_peers(reader: &Reader<'_>, node: &Object, cause: Cause) -> Cause {
+    let peers: Vec<&str> = node.annotation(UNREACHABLE_PEERS).unwrap_or("").split(',').collect();
+
+    match peers.first() {
+        Some(first) if peers.iter().all(|peer| reader.is_node_unready(peer)) => {
+            blamed_on(reader, first, cause)
+        }
+        _ => cause,
+    }
+}
+
 /// For a shortage that the loss of any node would explain.
 pub fn blamed_on_any(reader: &Reader<'_>, cause: Cause) -> Cause {
     match reader.unready_nodes().first() {
@@ -102,7 +123,15 @@ fn start_failure(node: &Object) -> Option<Cause> {
 
 /// Why a node cannot start pods, for the chain of a pod that waits on it.
 pub fn traced_start_failure(node: &Object) -> Option<Cause> {
-    Some(start_failure(node)?.via(link(Node::KIND, node, &state(node))))
+    let cause = start_failure(node).or_else(|| hanging_disk(node))?;
+    Some(cause.via(link(Node::KIND, node, &state(node))))
+}
+
+fn hanging_disk(node: &Object) -> Option<Cause> {
+    condition(node, DISK_HANGS, True)?;
+
+    let message = format!("The disk of node {} hangs, so the node acts on changes late", node.name());
+    Some(Cause::failing(DISK_HANGS, &message).remedy(DISK_HANGS_REMEDY))
 }
 
 /// Why a node is not ready.
@@ -137,7 +166,9 @@ fn outage(reader: &Reader<'_>, node: &Object) -> Option<Cause> {
             ),
         ),
         Health::AgentDown => ("AgentDown", format!("Start the agent on {name}: 'systemctl start skein'")),
-        _ if api::fitness::Cause::of(node).is_some() => ("NodeUnfit", "Run 'skein doctor'".into()),
+        _ if api::fitness::Cause::of(node).is_some() => {
+            ("NodeUnfit", format!("'skein doctor' checks {name} in detail"))
+        }
         _ => ("NodeNotReady", format!("Check 'systemctl status skein' on {name}")),
     };
 

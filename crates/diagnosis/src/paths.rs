@@ -95,6 +95,12 @@ pub fn outage(reader: &Reader<'_>, backend: &Backend<'_>) -> Vec<Cause> {
     if outcome.works { Vec::new() } else { outcome.causes }
 }
 
+/// The same for the API server, which is not the proxy to a NetworkPolicy.
+pub fn direct_outage(reader: &Reader<'_>, backend: &Backend<'_>) -> Vec<Cause> {
+    let outcome = follow_backend(reader, backend, false);
+    if outcome.works { Vec::new() } else { outcome.causes }
+}
+
 fn follow_backend(reader: &Reader<'_>, backend: &Backend<'_>, is_proxied: bool) -> Outcome {
     let outcome = |state: &PortState, causes: Vec<Cause>, works| {
         let target = format!("{}:{}", backend.service, backend.port);

@@ -91,6 +91,7 @@ pub fn state(pod: &Object) -> String {
         _ if pod.is_deleting() => "Terminating",
         phase @ (PodPhase::Succeeded | PodPhase::Failed) => phase.as_str(),
         _ if let Some(reason) = waiting_reasons.find(|reason| !reason.is_empty()) => reason,
+        PodPhase::Running if api::containers::lifecycle::is_paused(pod) => "Paused",
         PodPhase::Running if !is_ready(pod) => "Running, not ready",
         phase => phase.or(PodPhase::Pending).as_str(),
     };

@@ -2,8 +2,8 @@
 
 use api::gateway::Resource;
 use api::typed::{
-    AddressPool, CronJob, HorizontalPodAutoscaler, Ingress, Job, Node, PersistentVolume,
-    PersistentVolumeClaim, Pod, Service,
+    AddressPool, CronJob, HorizontalPodAutoscaler, Ingress, Job, MutatingWebhookConfiguration, Node,
+    PersistentVolume, PersistentVolumeClaim, Pod, Service, ValidatingWebhookConfiguration,
 };
 use api::{Kind, Object};
 
@@ -11,7 +11,7 @@ use crate::finding::Finding;
 use crate::reader::Reader;
 use crate::{
     address_pools, autoscalers, claims, evidence, gateway_routes, gateways, ingresses, jobs, nodes, pods,
-    services, workloads,
+    services, webhooks, workloads,
 };
 
 type Rules = fn(&Reader<'_>, &Kind, &Object) -> Finding;
@@ -40,6 +40,9 @@ fn rules(kind: &Kind) -> Option<Rules> {
         HorizontalPodAutoscaler::ID => |reader, _, autoscaler| autoscalers::examine(reader, autoscaler),
         Ingress::ID => |reader, _, ingress| ingresses::examine(reader, ingress),
         Job::ID => |reader, _, job| jobs::examine(reader, job),
+        MutatingWebhookConfiguration::ID | ValidatingWebhookConfiguration::ID => {
+            |reader, _, configuration| webhooks::examine(reader, configuration)
+        }
         Node::ID => |reader, _, node| nodes::examine(reader, node),
         PersistentVolume::ID => |reader, _, volume| claims::examine_volume(reader, volume),
         PersistentVolumeClaim::ID => |reader, _, claim| claims::examine(reader, claim),

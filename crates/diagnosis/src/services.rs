@@ -13,10 +13,11 @@ use serde_json::Value;
 use crate::finding::{Cause, Finding, link, listed, missing_link, softened, suggestion, worst};
 use crate::reader::{Reader, Unreadable, condition};
 use crate::summary::{Index, Summary};
-use crate::{address_pools, pods, workloads};
+use crate::{address_pools, connections, pods, workloads};
 
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 const SERVICE_DOMAIN: &str = ".svc.cluster.local";
+const MAX_ALIASES: usize = 16;
 const MAX_SHOWN_ENDPOINTS: usize = 10;
 /// The most pods, each of another controller, whose ports are checked for one port of a Service.
 const MAX_SAMPLES: usize = 3;
@@ -30,6 +31,7 @@ pub struct Target {
     pub port: u16,
     /// The name of its pod. Empty unless the Service has a selector.
     pub pod: String,
+    pub node: String,
 }
 
 /// One port of a Service. The chains of its causes start after the Service.
@@ -96,6 +98,11 @@ pub fn examine(reader: &Reader<'_>, service: &Object) -> Finding {
     causes.extend(own_causes(service));
     causes.extend(address_pools::service_cause(reader, service));
 
+    // It is common to publish a Service and to close some of its ports.
+    let blockages =
+        ports.iter().map(|(port, state)| connections::external_blockage(reader, service, *port, state));
+    causes.extend(blockages.collect::<Option<Vec<Cause>>>().unwrap_or_default());
+
     let best_port = ports.iter().map(|(_, state)| state).max_by_key(|state| state.ready.len());
     let mut finding = Finding::new(best_port.map(|state| state.summary()).unwrap_or_default(), causes);
     for (port, state) in ports.iter().filter(|(port, _)| port.exists()) {
@@ -106,12 +113,23 @@ pub fn examine(reader: &Reader<'_>, service: &Object) -> Finding {
     finding
 }
 
-/// The cause if an external name is that of a Service of this cluster which does not exist.
+/// The cause if an external name leads to a Service of this cluster which does not exist, or into a loop.
 pub fn alias_cause(reader: &Reader<'_>, alias: &str) -> Option<Cause> {
-    let labels: Vec<&str> = alias.trim_end_matches('.').strip_suffix(SERVICE_DOMAIN)?.split('.').collect();
-    let [.., name, namespace] = labels[..] else { return None };
+    let mut target = alias.to_string();
 
-    find(reader, namespace, name).err().map(|cause| *cause)
+    for _ in 0..MAX_ALIASES {
+        let labels: Vec<&str> =
+            target.trim_end_matches('.').strip_suffix(SERVICE_DOMAIN)?.split('.').collect();
+        let [.., name, namespace] = labels[..] else { return None };
+
+        match find(reader, namespace, name) {
+            Ok(service) => target = Service::of(&service).spec().external_name().into(),
+            Err(cause) => return Some(*cause),
+        }
+    }
+
+    let message = format!("The name {alias} leads into a loop of aliases, or through too many");
+    Some(Cause::failing("AliasLoop", &message).remedy("Correct the externalName"))
 }
 
 /// The problems that controllers have recorded. They do not affect a route to the Service.
@@ -277,7 +295,8 @@ fn ready_targets(reader: &Reader<'_>, service: &Object, port: ServicePort<'_>) -
             if conditions.ready() != Some(false) && conditions.serving() != Some(false) {
                 let address = endpoint.addresses().next().unwrap_or("").into();
                 let pod = if has_selector { endpoint.target_ref().name() } else { "" };
-                targets.push(Target { address, port: number, pod: pod.into() });
+                let node = endpoint.node_name().unwrap_or("").into();
+                targets.push(Target { address, port: number, pod: pod.into(), node });
             }
         }
     }

@@ -4,6 +4,7 @@
 mod cluster;
 mod evidence;
 mod fixture;
+mod indirect;
 mod pods;
 mod rights;
 mod routes;

@@ -147,7 +147,8 @@ impl Subject<'_> {
                 .remedy("Raise its resources.limits.memory, or make the program use less")
         } else if exit.reason() == "ContainerCannotRun" {
             Cause::failing("CommandCannotRun", &format!("{title} cannot run its command: {}", exit.message()))
-                .remedy("Check that the command exists in the image, is executable, and fits the node's architecture")
+                .remedy("Check that the command exists in the image, is executable, and fits the node's architecture. \
+                     A script needs its interpreter, and Unix line endings")
         } else if let Some(cause) = self.hook_kill(exit).or_else(|| self.probe_kill(exit)) {
             cause
         } else if code == 0 {
@@ -176,7 +177,7 @@ impl Subject<'_> {
             let message = format!("{} is restarted because its {} probe fails{detail}", self.title(), name.to_lowercase());
 
             Some(Cause::failing(&format!("{name}ProbeFails"), &message).remedy(
-                "Check the probe's port, path or command. If the program starts slowly, give it a longer startupProbe",
+                "Check the probe's port, path or command. If the program starts slowly, give it a longer startupProbe (in Compose: start_period)",
             ))
         })
     }

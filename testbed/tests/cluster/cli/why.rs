@@ -201,6 +201,10 @@ fn add_routing_mistakes(mistakes: &mut Mistakes) {
     mistakes.add(policy("no-egress", "local", "Egress"));
     mistakes.expect(ingress("guarded", "guarded", 80), "ProxyBlockedByPolicy", "no-ingress");
 
+    let mut published = service("published", "guarded", json!(8080));
+    published["spec"]["type"] = json!("NodePort");
+    mistakes.expect(published, "ExternalBlockedByPolicy", "no-ingress");
+
     let mut outsider = web_deployment("outsider", 1);
     outsider["spec"]["template"]["metadata"]["annotations"] = json!({"skein.dev/network": NAMESPACE});
     mistakes.add(outsider);

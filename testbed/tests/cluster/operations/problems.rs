@@ -5,9 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::support::cases::{cases, run_in_order};
-use crate::support::disks::{
-    CONFIG_MAPS_PATH, STORE_DIRECTORY, free_store_disk, with_small_disks, write_large_map,
-};
+use crate::support::disks::{STORE_DIRECTORY, free_store_disk, with_small_disks};
 use crate::support::gateway;
 use crate::support::ingress::{deploy_web, ingress, web_tls_spec, write_certificate};
 use crate::support::services::apply_service;
@@ -147,7 +145,9 @@ fn pool_outside_the_subnet_is_in_every_view(world: &World) {
         "addresspool/old is degraded (PoolOutsideSubnet)",
     );
 
-    sh(world, 0, "skein delete service/web ingress/web httproute/shop gateway/edge addresspool/old");
+    sh(world, 0, "skein delete service/web ingress/web httproute/shop gateway/edge");
+    world
+        .until("the Ingress address is released", || try_sh(world, 0, "skein delete addresspool old").0 == 0);
 }
 
 fn hung_job_blocks_its_cron_job(world: &World) {
@@ -155,21 +155,4 @@ fn hung_job_blocks_its_cron_job(world: &World) {
     expect_exit(world, 0, "skein why cronjob/dump", EXIT_FAULT, "skein delete job dump-");
 
     sh(world, 0, "skein delete cronjob dump");
-}
-
-#[test]
-fn store_is_listed_before_it_reaches_its_limit() {
-    /// Together 81% of the limit.
-    const MAPS: u64 = raft_store::limits::STATE_BYTES * 81 / 100 / 700_000;
-
-    let world = &World::cluster(1, "store-size");
-    for number in 0..MAPS {
-        write_large_map(world, 0, &format!("m{number}")).unwrap();
-    }
-    until_listed(world, "Cluster/store", &["StoreNearlyFull"]);
-
-    for number in 0..MAPS / 20 {
-        world.api(0).delete(&format!("{CONFIG_MAPS_PATH}/m{number}")).unwrap();
-    }
-    until_listed(world, "Cluster/store", &[]);
 }

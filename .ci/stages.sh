@@ -58,7 +58,7 @@ test_stage nginx 5 "" "nginx under load, through a rollout, a liveness kill and 
 test_stage programs 15 setup-programs "Third-party programs, such as Helm, Traefik, BIND and Prometheus" 'test(/^programs::/)'
 test_stage sabotage 3 "" "The chaos checkers fail when they are sabotaged" 'test(sabotage_fails)'
 # Keep this below the others of its kind.
-test_stage waits 10 "" "All other slow tests, such as key rotation under faults and 257 nodes" "$unselected_tests"
+test_stage waits 13 "" "All other slow tests, such as key rotation under faults and 257 nodes" "$unselected_tests"
 
 stage chaos 6 package "The store's consistency under faults" 'make chaos-store PROFILE=dist SECONDS=300'
 stage chaos-cluster 22 package "Workloads, images, fencing and networks under faults" 'make chaos PROFILE=dist MINUTES=20 SEED=$seed'
@@ -69,7 +69,7 @@ stage seeds 10 "" "New seeds of the Raft simulator" 'make sim SEEDS=1500 FROM=$s
 stage seeds-cluster 70 "" "New seeds of the cluster simulator, and its planted bugs in random runs" '
     make sim-cluster SEEDS=2000 FROM=$seed
     scripts/cargo-test.sh --profile sim -p agent-cores --test simulator -- --ignored random_runs_find_every_bug'
-stage seeds-cluster-large 60 "" "The cluster simulator with 250 nodes" 'make sim-cluster NODES=250 SEEDS=3 FROM=$seed'
+stage seeds-cluster-large 20 "" "The cluster simulator with 250 nodes" 'make sim-cluster NODES=250 SEEDS=3 FROM=$seed'
 stage seeds-replicated 10 "" "More seeds of the simulation of replicated volumes" \
     'SKEIN_SIM_SEEDS=30000 scripts/cargo-test.sh --profile sim -p control --lib replication::simulation'
 

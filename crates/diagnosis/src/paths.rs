@@ -89,15 +89,16 @@ fn follow(reader: &Reader<'_>, path: &Path<'_>, is_proxied: bool) -> Outcome {
     Outcome { backend, causes, works: outcome.works && path.obstacles.is_empty() }
 }
 
-/// Why the proxy gets no response from a backend. Empty if the backend works, at least in part.
-pub fn outage(reader: &Reader<'_>, backend: &Backend<'_>) -> Vec<Cause> {
-    let outcome = follow_backend(reader, backend, true);
-    if outcome.works { Vec::new() } else { outcome.causes }
+/// Who sends requests to a backend. NetworkPolicies are checked only for the proxy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Client {
+    Proxy,
+    ApiServer,
 }
 
-/// The same for the API server, which is not the proxy to a NetworkPolicy.
-pub fn direct_outage(reader: &Reader<'_>, backend: &Backend<'_>) -> Vec<Cause> {
-    let outcome = follow_backend(reader, backend, false);
+/// Why a client gets no response from a backend. Empty if the backend works, at least in part.
+pub fn outage(reader: &Reader<'_>, backend: &Backend<'_>, client: Client) -> Vec<Cause> {
+    let outcome = follow_backend(reader, backend, client == Client::Proxy);
     if outcome.works { Vec::new() } else { outcome.causes }
 }
 

@@ -5,7 +5,7 @@ use api::skein_v1::Health;
 use api::typed::ValidatingWebhookConfiguration;
 
 use crate::finding::{Cause, Finding};
-use crate::paths::{self, Backend};
+use crate::paths::{self, Backend, Client};
 use crate::reader::Reader;
 
 const DEFAULT_PORT: i64 = 443;
@@ -31,7 +31,7 @@ pub fn examine(reader: &Reader<'_>, configuration: &Object) -> Finding {
         let is_optional = webhook.failure_policy() == Some("Ignore");
         let effect = if is_optional { "is skipped" } else { "blocks the requests that it matches" };
 
-        for cause in paths::direct_outage(reader, &backend) {
+        for cause in paths::outage(reader, &backend, Client::ApiServer) {
             let message = format!("Webhook {name} {effect}. {}", cause.message());
             let cause = if cause.health().is_fault() { cause.reworded(&message) } else { cause };
             causes.push(if is_optional { cause.at_most_degraded() } else { cause });

@@ -10,7 +10,7 @@ use ingress::review::{AuthDestination, auth_destination};
 use ingress::{AuthLocation, AuthServer, Routes};
 
 use crate::finding::Cause;
-use crate::paths::{self, Backend};
+use crate::paths::{self, Backend, Client};
 use crate::reader::{Reader, Recorded};
 use crate::services;
 
@@ -87,7 +87,7 @@ impl Login<'_> {
             cause.reworded(&message)
         };
 
-        paths::outage(self.reader, backend).into_iter().map(explain).collect()
+        paths::outage(self.reader, backend, Client::Proxy).into_iter().map(explain).collect()
     }
 
     /// For a URL that the namespace's Ingresses do not serve without a login.

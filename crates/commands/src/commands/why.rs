@@ -5,9 +5,9 @@ mod stack;
 
 use std::process::ExitCode;
 
-use api::Kind;
 use api::skein_v1::{CLUSTER_RESOURCE, ClusterPart, Diagnosis, Endpoint, Health, Problems, diagnosed_kind};
 use api::typed::{Namespace, Node};
+use api::{Kind, Object};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -24,13 +24,13 @@ const EXIT_FAULT: u8 = 3;
 /// Something is still starting, or could not be checked.
 const EXIT_UNDECIDED: u8 = 4;
 
-const USUAL_KINDS: &str = "deployment, pod, service, ingress, pvc, node or stack";
+const USUAL_KINDS: &str = "deployment, pod, service, ingress, pvc, node, container or stack";
 const STALE_WARNING: &str =
     "the node cannot reach a quorum, so this is based on its last known state: see 'skein cluster status'";
 
 #[derive(Debug, Args)]
 pub struct Why {
-    /// The resource: KIND/NAME, KIND NAME or NAME; also stack/NAME, or a part such as cluster/backups. Without one, list the problems of the namespace.
+    /// The resource: KIND/NAME, KIND NAME or NAME; also container/NAME, stack/NAME, or a part such as cluster/backups. Without one, list the problems of the namespace.
     #[arg(value_name = "RESOURCE")]
     words: Vec<String>,
     #[command(flatten)]
@@ -85,7 +85,11 @@ impl Destination {
 }
 
 impl Why {
-    pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
+    pub async fn run(mut self, client: &Client) -> Result<ExitCode, CommandError> {
+        if let Some(pod) = self.pod_of_container(client).await? {
+            self.words = vec![format!("pod/{pod}")];
+        }
+
         let health = match (&self.to, self.kind_and_name()) {
             (Some(destination), _) => self.show(self.connection(client, destination).await?),
             (None, _) if self.words.is_empty() => self.list(client).await?,
@@ -109,6 +113,30 @@ impl Why {
             [word] => word.split_once('/'),
             [kind, name] => Some((kind, name)),
             _ => None,
+        }
+    }
+
+    /// `None` unless the resource is a Docker-style container.
+    async fn pod_of_container(&self, client: &Client) -> Result<Option<String>, CommandError> {
+        let Some(("container" | "containers", name)) = self.kind_and_name() else { return Ok(None) };
+
+        // A custom kind of this name takes precedence.
+        if resources::resolve(client, &self.words).await.is_ok() {
+            return Ok(None);
+        }
+        if name.is_empty() {
+            return Err(CommandError::Failed(
+                "specify container/NAME: 'skein ps -a' lists containers".into(),
+            ));
+        }
+
+        match pods::find_pod(client, &self.scope.namespace, name).await {
+            Ok(pod) => Ok(Some(Object(pod).name().into())),
+            // Without a quorum, the pod cannot be read, but it has a diagnosis.
+            Err(CommandError::Client(error)) if error.code() == Some(503) => {
+                Ok(Some(api::containers::names::of_object(name).map_err(|_| error)?))
+            }
+            Err(error) => Err(error),
         }
     }
 

@@ -109,6 +109,8 @@ pub fn paused_container_is_frozen(world: &World) {
     user.fails("skein unpause p", 1, "container p is not paused");
     assert_eq!(user.run("skein pause p"), "p");
     assert!(user.run("skein ps").contains("(Paused)"));
+    assert!(user.run("skein why container/p | head -n 1").ends_with("(Paused)"));
+    user.fails("skein why container missing", 1, "'skein ps -a' lists containers");
 
     for (line, words) in [
         ("exec p true", "is paused"),

@@ -365,3 +365,9 @@ fn an_existing_volume_keeps_its_class() {
     assert_eq!(deploy_replicated(project_with_volume(), &converted).warnings, [""; 0]);
     assert_eq!(redeploy("host1", &project_with_volume(), &converted).unwrap().warnings, [""; 0]);
 }
+
+#[test]
+fn misspelled_restart_policy_warns() {
+    let warnings = stack(json!({"restart": "No"})).warnings.concat();
+    assert!(warnings.contains("\"No\" is unknown"), "{warnings}");
+}

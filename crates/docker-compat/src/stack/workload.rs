@@ -155,6 +155,11 @@ fn restart(draft: &mut Draft<'_>) -> Result<(String, Option<i32>), String> {
     let (condition, attempts) = short_form.split_once(':').unwrap_or((&short_form, ""));
     let mut policy = draft.deploy.take_section("restart_policy");
     let condition = policy.take_text("condition").unwrap_or(condition.into()).replace("none", "no");
+
+    if !["", "no", "always", "any", "on-failure", "unless-stopped"].contains(&condition.as_str()) {
+        draft.warn(&format!("the restart policy {condition:?} is unknown and is treated as always: use no, always, on-failure or unless-stopped"));
+    }
+
     Ok((condition, policy.take_parsed("max_attempts")?.or(attempts.parse().ok())))
 }
 

@@ -12,7 +12,7 @@ cd "$(dirname "$0")/.."
 . .cache/env
 
 seconds=$1; shift
-[ $# -gt 0 ] || set -- manifest protobuf spdy dockerfile http-framing scenario
+[ $# -gt 0 ] || set -- manifest protobuf spdy dockerfile http-framing scenario compose-file
 
 # Sanitizers need a nightly compiler, and the parsers have no unsafe code. Overflow checks stay on.
 CARGO_PROFILE_RELEASE_OPT_LEVEL=1 cargo fuzz build --fuzz-dir crates/fuzz --sanitizer none --features libfuzzer --codegen-units 16 --strip-dead-code \

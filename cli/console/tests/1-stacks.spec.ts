@@ -62,7 +62,7 @@ test("a stack is deployed as by the command, and updated", async ({ page, open }
   await open("--namespace", "uploads");
   await begin(page, "blog");
   await page.locator("input[type=file]").setInputFiles(path);
-  await page.getByLabel("Variables").fill(`GREETING=${variables.GREETING}\nTOKEN=${variables.TOKEN}`);
+  await page.getByLabel("Variables").fill(`GREETING='${variables.GREETING}'\nTOKEN=${variables.TOKEN}`);
 
   await button(page, "Dry run").click();
   await expect(result(page)).toContainText(/dry run succeeded.*blog-web \(dry run\)/);

@@ -29,6 +29,7 @@ use clap::{Args, Parser, Subcommand};
 use crate::client::Client;
 use crate::output::Format;
 pub use docker::run::NOTHING_RAN;
+pub use docker::stack::upload::fuzzing;
 pub use error::CommandError;
 use error::if_allowed;
 

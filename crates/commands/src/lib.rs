@@ -17,6 +17,8 @@ use std::process::ExitCode;
 
 pub use commands::CommandError;
 pub use commands::durations::lifetime as parse_lifetime;
+#[doc(hidden)]
+pub use commands::fuzzing;
 pub use commands::help::{GROUPS, command as definition};
 use commands::parser::{self, ParseError};
 pub use output::warn;

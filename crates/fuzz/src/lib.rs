@@ -13,6 +13,7 @@ pub fn all() -> Vec<Target> {
         agent_objects::fuzzing::TARGETS,
         agent_storage::fuzzing::TARGETS,
         agent_server::fuzzing::TARGETS,
+        commands::fuzzing::TARGETS,
         images::fuzzing::TARGETS,
         ingress::fuzzing::TARGETS,
         runtime::fuzzing::TARGETS,

@@ -176,6 +176,8 @@ fuzz_tests! {
     image_archives_survive_mutation: "image-archive",
     image_layers_survive_mutation: "image-layer",
     dockerfiles_survive_mutation: "dockerfile",
+    compose_files_survive_mutation: "compose-file",
+    compose_variables_survive_mutation: "compose-variables",
     http_framing_survives_mutation: "http-framing",
     ingress_annotations_survive_mutation: "ingress-annotations",
     gateway_rules_survive_mutation: "gateway-rule",

@@ -42,7 +42,7 @@ const CRATES: &[(&str, &[&str])] = &[
     // Only its tests use `agent-cluster`, which `client_only` checks.
     ("crates/commands", &["portable", "api", "docker-compat", "scenario", "agent-cluster"]),
     ("cli", &[LIBRARIES, "agent", "commands", "scenario"]),
-    ("crates/fuzz", &[LIBRARIES, EARLIER_PARTS, "scenario"]),
+    ("crates/fuzz", &[LIBRARIES, EARLIER_PARTS, "scenario", "commands"]),
     ("crates/tidy", &["api"]),
     // Only the lowest parts, so that most edits of the agent do not rebuild it.
     ("testbed", &[LIBRARIES, "agent-cores", "agent-cluster", "agent-members", "scenario"]),

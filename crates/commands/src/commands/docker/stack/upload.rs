@@ -3,6 +3,7 @@
 //! Compose has no such mode. So the keys that name files are refused first, and Compose then runs in a private
 //! directory with an empty environment.
 
+pub mod fuzzing;
 mod references;
 #[cfg(test)]
 mod tests;
@@ -25,7 +26,7 @@ use variables::Variables;
 
 /// Of the file and its variables together.
 const MAX_BYTES: usize = 1 << 20;
-/// The most that aliases may add to the file, and the most that variables may.
+/// The most that variables may add to the file.
 const MAX_EXPANDED_BYTES: usize = 32 << 20;
 const COMPOSE_TIMEOUT: Duration = Duration::from_secs(60);
 const COMPOSE_FILE: &str = "compose.yaml";
@@ -70,6 +71,7 @@ impl Upload {
             return Err(UploadError::TooLarge);
         }
 
+        check_encoding(text)?;
         let root = tree::parse(text)?;
         references::check_file(&root)?;
 
@@ -122,6 +124,17 @@ impl Upload {
                 format!("variable {name} is not set: add it to the variables, or use 'skein stack deploy'")
             }),
         }
+    }
+}
+
+/// The browser reads every file as UTF-8, and replaces what is not. UTF-16 also shows in its zero bytes.
+fn check_encoding(text: &str) -> Result<(), UploadError> {
+    match text.lines().position(|line| line.contains([char::REPLACEMENT_CHARACTER, '\0'])) {
+        Some(index) => Err(UploadError::Syntax {
+            line: index + 1,
+            message: "invalid character: save the file as UTF-8".into(),
+        }),
+        None => Ok(()),
     }
 }
 

@@ -106,3 +106,45 @@ fn only_absolute_paths_are_mounted() {
         assert_eq!(references::check_mounts(&volume).is_ok(), is_accepted, "{path}");
     }
 }
+
+#[test]
+fn variables_may_have_any_line_ending_and_a_byte_order_mark() {
+    let variables = Variables::parse("\u{feff}A=1\rB=2\r\nC=3\n").unwrap();
+    assert_eq!(variables.to_env_file(), "A=\"1\"\nB=\"2\"\nC=\"3\"\n");
+}
+
+#[test]
+fn a_comment_does_not_become_part_of_a_value() {
+    for line in ["A=b # c", "A='b'\t# c"] {
+        assert!(matches!(refusal("services: {}", line), UploadError::Variable { line: 1, .. }), "{line}");
+    }
+
+    let variables = Variables::parse("A='b # c'\nB=d#e").unwrap();
+    assert_eq!(variables.to_env_file(), "A=\"b # c\"\nB=\"d#e\"\n");
+}
+
+#[test]
+fn other_encodings_and_invalid_merges_are_refused_with_their_line() {
+    for text in ["x-a: 1\nx-b: K\u{fffd}ln", "x-a: 1\n\0", "x-a: 1\n<<: b\nx-c: 1\nx-d: 1"] {
+        assert!(matches!(refusal(text, ""), UploadError::Syntax { line: 2, .. }), "{text}");
+    }
+}
+
+#[test]
+fn aliases_of_small_mappings_count_with_their_memory() {
+    let text = format!("x-a: [&a {{b: c}}, {}]", "*a, ".repeat(20_000));
+    assert_eq!(refusal(&text, ""), UploadError::ExcessiveExpansion);
+}
+
+#[test]
+fn the_fuzz_seeds_are_valid() {
+    for (name, seeds, check) in fuzzing::TARGETS {
+        assert!(seeds().iter().all(|seed| check(seed) == Ok(true)), "{name}");
+    }
+}
+
+#[test]
+fn a_long_key_is_still_a_key_when_it_is_escaped() {
+    let root = tree::parse(&format!("{}: 1", "é".repeat(200))).unwrap();
+    assert_eq!(tree::parse(&root.to_string()), Ok(root));
+}

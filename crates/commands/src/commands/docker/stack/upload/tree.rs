@@ -10,11 +10,18 @@ use std::fmt::{self, Display, Formatter, Write};
 
 use granit_parser::{Event, Parser, ScalarStyle, StrInput};
 
-use super::{MAX_EXPANDED_BYTES, UploadError};
+use super::UploadError;
 
 const MAX_DEPTH: usize = 64;
 /// The approximate memory of a node without its text.
 const NODE_BYTES: usize = 100;
+/// What a mapping takes in addition, because it allocates eleven entries at a time.
+const MAPPING_BYTES: usize = 600;
+/// The most memory that anchors and aliases may add.
+const MAX_COPIED_BYTES: usize = 8 << 20;
+/// YAML limits a key without `?` to 1,024 characters, and an escape has ten.
+const MAX_IMPLICIT_KEY_BYTES: usize = 100;
+const MERGE_KEY: &str = "<<";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Node {
@@ -54,7 +61,8 @@ impl Node {
             Node::Word(text) | Node::Text(text) => Some(text.len()),
             Node::Sequence(items) => items.iter().map(|item| item.bytes_at(depth + 1)).sum(),
             Node::Mapping(entries) => {
-                entries.iter().map(|(key, value)| Some(key.len() + value.bytes_at(depth + 1)?)).sum()
+                let sizes = entries.iter().map(|(key, value)| Some(key.len() + value.bytes_at(depth + 1)?));
+                sizes.chain([Some(MAPPING_BYTES)]).sum()
             }
         };
 
@@ -77,6 +85,9 @@ impl Display for Node {
             Node::Mapping(entries) => {
                 out.write_char('{')?;
                 for (key, value) in entries {
+                    if key.len() > MAX_IMPLICIT_KEY_BYTES {
+                        out.write_str("? ")?;
+                    }
                     write_quoted(out, key)?;
                     write!(out, ": {value}, ")?;
                 }
@@ -101,7 +112,7 @@ fn write_quoted(out: &mut Formatter<'_>, text: &str) -> fmt::Result {
 pub fn parse(text: &str) -> Result<Node, UploadError> {
     let options = granit_parser::options! { emit_unresolved_aliases: false };
     let parser = Parser::new_from_str_with_options(text, options);
-    let mut reader = Reader { parser, line: 1, anchors: BTreeMap::new(), bytes_left: MAX_EXPANDED_BYTES };
+    let mut reader = Reader { parser, line: 1, anchors: BTreeMap::new(), bytes_left: MAX_COPIED_BYTES };
 
     let mut root = None;
     loop {
@@ -185,9 +196,10 @@ impl<'a> Reader<'a> {
 
     fn mapping(&mut self, depth: usize) -> Result<Node, UploadError> {
         let mut entries = BTreeMap::new();
+        let mut merge_line = self.line;
         loop {
             let key = match self.next()? {
-                Event::MappingEnd { .. } => return self.merge(entries),
+                Event::MappingEnd { .. } => return merge(entries, merge_line),
                 event => self.node(event, depth + 1)?,
             };
             let (Node::Word(key) | Node::Text(key)) = key else {
@@ -196,28 +208,32 @@ impl<'a> Reader<'a> {
             if entries.contains_key(&key) {
                 return Err(self.error(&format!("duplicate key {key:?}")));
             }
+            if key == MERGE_KEY {
+                merge_line = self.line;
+            }
 
             let event = self.next()?;
             entries.insert(key, self.node(event, depth + 1)?);
         }
     }
+}
 
-    /// Resolves the merge key. Explicit keys take precedence, and then those of earlier mappings.
-    fn merge(&self, mut entries: BTreeMap<String, Node>) -> Result<Node, UploadError> {
-        let sources = match entries.remove("<<") {
-            Some(Node::Sequence(sources)) => sources,
-            source => Vec::from_iter(source),
+/// Resolves the merge key, which is on `line`. Explicit keys take precedence, and then those of earlier mappings.
+fn merge(mut entries: BTreeMap<String, Node>, line: usize) -> Result<Node, UploadError> {
+    let sources = match entries.remove(MERGE_KEY) {
+        Some(Node::Sequence(sources)) => sources,
+        source => Vec::from_iter(source),
+    };
+
+    for source in sources {
+        let Node::Mapping(defaults) = source else {
+            let message = "the merge key '<<' requires a mapping or a list of mappings".into();
+            return Err(UploadError::Syntax { line, message });
         };
-
-        for source in sources {
-            let Node::Mapping(defaults) = source else {
-                return Err(self.error("the merge key '<<' requires a mapping or a list of mappings"));
-            };
-            for (key, value) in defaults {
-                entries.entry(key).or_insert(value);
-            }
+        for (key, value) in defaults {
+            entries.entry(key).or_insert(value);
         }
-
-        Ok(Node::Mapping(entries))
     }
+
+    Ok(Node::Mapping(entries))
 }

@@ -14,6 +14,8 @@ pub struct Variables(BTreeMap<String, String>);
 impl Variables {
     /// Reads lines of `NAME=VALUE`. A value is literal, except for a pair of quotes around it.
     pub fn parse(text: &str) -> Result<Variables, UploadError> {
+        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+
         let mut values = BTreeMap::new();
         for (index, line) in text.lines().map(str::trim).enumerate() {
             if line.is_empty() || line.starts_with('#') {
@@ -30,7 +32,15 @@ impl Variables {
                 ));
             }
 
-            values.insert(name.into(), without_quotes(value).into());
+            // In a .env file, this starts a comment.
+            let quoted = between_quotes(value);
+            if quoted.is_none() && (value.contains(" #") || value.contains("\t#")) {
+                return Err(error(
+                    "move the comment to its own line, or quote the value if '#' is part of it",
+                ));
+            }
+
+            values.insert(name.into(), quoted.unwrap_or(value).into());
         }
 
         Ok(Variables(values))
@@ -58,6 +68,6 @@ fn is_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
-fn without_quotes(value: &str) -> &str {
-    ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote)).unwrap_or(value)
+fn between_quotes(value: &str) -> Option<&str> {
+    ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote))
 }

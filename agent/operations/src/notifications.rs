@@ -23,6 +23,7 @@ mod heartbeat;
 mod observations;
 mod planner;
 pub mod queue;
+pub mod quorum_loss;
 pub mod settings;
 
 use std::sync::Arc;

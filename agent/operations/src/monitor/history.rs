@@ -24,6 +24,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tracing::debug;
 
+use crate::notifications::quorum_loss::QuorumLoss;
+
 const SUMMARY_KEY: &str = "history/summary";
 /// Followed by the entry's number in 20 digits.
 const ENTRY_PREFIX: &str = "history/entries/";
@@ -200,7 +202,7 @@ pub async fn report_quorum_losses(cluster: Arc<Cluster>) {
     while leadership.wait_for(|state| state.leader.is_some()).await.is_ok()
         && leadership.wait_for(|state| state.leader.is_none()).await.is_ok()
     {
-        let since = clock::agreed();
+        let started_at = clock::agreed();
         let started_ms = clock::millis();
         let mut missing_voters = BTreeSet::new();
         let voters = cluster.store.view().members().voters.clone();
@@ -221,8 +223,10 @@ pub async fn report_quorum_losses(cluster: Arc<Cluster>) {
         let ended_at = clock::agreed();
         let seconds = (clock::millis() - started_ms) / 1000;
 
-        let since = api::duration::rfc3339(since);
-        let missing_voters = Vec::from_iter(missing_voters).join(", ");
+        let loss = QuorumLoss { started_at, ended_at, missing_voters: Vec::from_iter(missing_voters) };
+
+        let since = api::duration::rfc3339(started_at);
+        let missing_voters = loss.missing_voters.join(", ");
         let detail =
             format!("no leader for {seconds} s from {since}; this node could not reach {missing_voters}");
         for _ in 0..5 {
@@ -232,6 +236,9 @@ pub async fn report_quorum_losses(cluster: Arc<Cluster>) {
             if view.version() >= features::MONITORING && is_unreported(&entries(&view), ended_at) {
                 let transaction =
                     append(TransactionBuilder::new(), &view, "QuorumLost", cluster.name(), &detail);
+
+                // Only one voter's entry is accepted, so the receivers are told once.
+                let transaction = loss.announce(transaction, &view);
                 if let Err(error) = cluster.store.transact(transaction.build(), None).await {
                     debug!(%error, "cannot record the loss of quorum in the history");
                 }

@@ -12,6 +12,8 @@ const MAX_TEXT_BYTES: usize = 600;
 /// In the order in which alerts are announced, so that those which tenants can cause never delay the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AlertName {
+    /// Begins and ends in the same message.
+    QuorumLost,
     NodeDown,
     NodeUnfit,
     ClusterDegraded,
@@ -45,7 +47,7 @@ impl AlertName {
             | CertificateExpiring | VolumeFull | VolumeUnverified | RolloutFailed | MessageRefused | Test => {
                 true
             }
-            ClusterDegraded | DiskFilling | NodeDegraded | WorkloadUnhealthy | JobUnhealthy
+            QuorumLost | ClusterDegraded | DiskFilling | NodeDegraded | WorkloadUnhealthy | JobUnhealthy
             | ClaimUnhealthy | RouteUnhealthy | ObjectUnhealthy => false,
         }
     }

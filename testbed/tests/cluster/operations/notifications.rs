@@ -343,4 +343,11 @@ fn heartbeat_stops_without_a_quorum(fixture: &Fixture) {
     world.host(others[1]).start_agent().unwrap();
     fixture.until_told(json, &format!("resolved {alert}"));
     fixture.until_told(json, "resolved WorkloadUnhealthy deployment/shop/crash ContainerFails");
+
+    let mut changes = json.changes();
+    changes.retain(|change| change.contains("QuorumLost"));
+    assert_eq!(
+        changes,
+        ["firing QuorumLost cluster/quorum NoQuorum", "resolved QuorumLost cluster/quorum NoQuorum"]
+    );
 }

@@ -6,6 +6,7 @@ use api::skein_v1::{AlertFilter, Severity};
 use super::*;
 use crate::notifications::alert::{AlertName, Explanation};
 use crate::notifications::confirmation::{PATIENCE_MS, RECOVERY_MS, WINDOW_MS};
+use crate::notifications::quorum_loss::QuorumLoss;
 
 const REFUSAL: &str = "400";
 
@@ -80,6 +81,18 @@ impl Fixture {
 
     fn kill(&mut self, node: &str) {
         self.observe(AlertName::NodeDown, node, "Dead", Observation::Problem);
+    }
+
+    fn regain_quorum(&mut self) {
+        let loss = QuorumLoss {
+            started_at: Timestamp::constant(-30, 0),
+            ended_at: Timestamp::UNIX_EPOCH,
+            missing_voters: vec!["host2".into(), "host3".into()],
+        };
+
+        let history = TransactionBuilder::new().put("history/summary", "{}");
+        let transaction = loss.announce(history, &self.bed.view());
+        assert!(self.bed.commit(transaction.build()));
     }
 
     fn plan(&mut self) -> Plan {
@@ -427,6 +440,7 @@ fn newer_alerts_wait_for_the_upgrade() {
     let mut fixture = Fixture { bed: Bed::at_version(features::NOTIFICATIONS, &[]), ..Fixture::new(&[]) };
     fixture.add_receiver("a");
 
+    fixture.regain_quorum();
     fixture.kill("host2");
     fixture.break_workload("Crash", Severity::Critical, None);
     assert_eq!(fixture.changes_within(3 * WINDOW_MS), ["a Firing host2 Dead"]);
@@ -473,4 +487,24 @@ fn repaired_cause_gives_way_to_a_milder_one() {
 
     fixture.break_workload("MissingService", Severity::Warning, None);
     assert_eq!(fixture.changes_within(3 * WINDOW_MS), ["a Firing web MissingService"]);
+}
+
+#[test]
+fn lost_quorum_joins_the_open_group_of_receivers_that_want_it() {
+    let mut fixture = Fixture::new(&["a"]);
+    fixture.kill("host2");
+    fixture.run_after(0);
+    fixture.observations.clear();
+
+    fixture.set_receiver("basic", |receiver| receiver.filter = None);
+    fixture.set_receiver("quiet", |receiver| receiver.silenced_until = Some(Timestamp::constant(20, 0)));
+    fixture.regain_quorum();
+
+    let expected = [
+        "a Firing cluster/quorum NoQuorum",
+        "a Firing host2 Dead",
+        "a Resolved cluster/quorum NoQuorum",
+        "a Resolved host2 Dead",
+    ];
+    assert_eq!(fixture.changes_within(3 * WINDOW_MS), expected);
 }

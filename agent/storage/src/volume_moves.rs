@@ -2,6 +2,7 @@
 //!
 //! `control::moves` decides. A move lives in the store, so each node continues its part after a restart.
 
+mod interim;
 pub mod jobs;
 mod mounts;
 mod record;
@@ -187,8 +188,10 @@ impl Mover {
     }
 }
 
-/// Runs a task for each open move, until the process ends.
+/// Runs a task for each open move, and one that replicates restored volumes, until the process ends.
 pub async fn run(mover: Arc<Mover>) {
+    clock::spawn(interim::run(mover.clone()));
+
     let mut changes = mover.cluster.store.subscribe().prefix(moves::KEY_PREFIX);
     loop {
         for open_move in moves::all_records(&changes.view()).filter(|record| !record.is_closed) {

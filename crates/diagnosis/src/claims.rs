@@ -2,13 +2,14 @@
 
 use api::containers::names::display_name;
 use api::replication::{self, NodeState, Record, Status, VerificationOutcome};
-use api::skein_v1::Health;
+use api::skein_v1::{Health, changed_volume_remedy};
 use api::typed::{ClaimPhase, Node, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass};
 use api::volume_usage::{NEARLY_FULL_PERCENT, VolumeUsage};
 use api::{Object, keys, tmpfs};
 use control::class::{self, Class};
 use control::directory;
 use control::health::{Health as NodeHealth, node_state};
+use control::moves::interim::Interim;
 
 use crate::finding::{Cause, Finding, link, listed, missing_link};
 use crate::reader::{Reader, Unreadable};
@@ -68,6 +69,26 @@ pub fn examine(reader: &Reader<'_>, claim: &Object) -> Finding {
     }
 }
 
+/// Like [`examine`], and with the state of its backup, which explains no fault of a pod.
+pub fn examine_with_backup(reader: &Reader<'_>, claim: &Object) -> Finding {
+    let mut finding = examine(reader, claim);
+    if !reader.has_changed_during_backup(claim) {
+        return finding;
+    }
+
+    let message = format!(
+        "Volume {} changed while its last backup read it, so a database in that copy may be corrupt",
+        claim.name()
+    );
+    let remedy = format!(
+        "{}. If pauses were on, 'skein backup status' says why there was none",
+        changed_volume_remedy(claim.namespace(), claim.name())
+    );
+    finding.causes.push(Cause::degraded("ChangedDuringBackup", &message).remedy(&remedy));
+
+    Finding::new(finding.summary, finding.causes)
+}
+
 /// Examines a PersistentVolume apart from its claim.
 pub fn examine_volume(reader: &Reader<'_>, volume: &Object) -> Finding {
     let claim = PersistentVolume::of(volume).spec().claim_ref();
@@ -118,9 +139,8 @@ struct Title<'a> {
 
 fn volume_causes(reader: &Reader<'_>, title: Title<'_>, volume: &Object) -> Vec<Cause> {
     let Some(record) = Record::of(volume) else {
-        return Vec::from_iter(
-            data_node_cause(reader, title, volume).or_else(|| full_disk_cause(title, volume)),
-        );
+        let node_cause = data_node_cause(reader, title, volume).or_else(|| full_disk_cause(title, volume));
+        return node_cause.into_iter().chain(interim_cause(title, volume)).collect();
     };
 
     let Title { namespace, name } = title;
@@ -143,6 +163,27 @@ fn volume_causes(reader: &Reader<'_>, title: Title<'_>, volume: &Object) -> Vec<
     }
 
     causes
+}
+
+/// A restored volume of a replicated class that is still local.
+fn interim_cause(Title { namespace, name }: Title<'_>, volume: &Object) -> Option<Cause> {
+    let interim = Interim::of(volume).filter(|_| is_claimed(volume))?;
+    if interim.origin.is_some() {
+        return Some(Cause::progressing(CREATING, &format!("Replicated volume {name} is being restored")));
+    }
+
+    let detail = match &interim.problem {
+        _ if directory::is_moving(volume) => "it is being copied",
+        Some(problem) => problem,
+        None => "it waits for its turn",
+    };
+    let message = format!("Restored volume {name} is not replicated yet: {detail}");
+    let remedy = format!(
+        "It is replicated automatically once that is resolved, which restarts its pods. To keep one copy, run 'skein \
+         volume convert -n {namespace} {name} --class local-path'"
+    );
+
+    Some(Cause::degraded("VolumeNotReplicated", &message).remedy(&remedy))
 }
 
 fn full_disk_cause(Title { namespace, name }: Title<'_>, volume: &Object) -> Option<Cause> {

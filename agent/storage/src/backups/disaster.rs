@@ -1,7 +1,7 @@
 //! Reads a backup on a machine that is in no cluster, for a restore of the whole cluster.
 //!
 //! The images are restored to this machine at once. The volumes wait for their nodes ([`super::pending`]).
-//! A replicated volume has no copies in the new cluster, so it becomes a local one.
+//! A replicated volume has no copies in the new cluster, so it becomes an [`interim`] one.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,11 +11,11 @@ use agent_cluster::config::Config;
 use agent_cluster::keyring::Secrets;
 use agent_cluster::store::{self, TransactionBuilder};
 use api::skein_v1::{BackupRepository, BackupSummary, ClusterRestore, VolumeCopy};
-use api::typed::{Node, PersistentVolume, PersistentVolumeClaim, StorageClass};
+use api::typed::{Node, PersistentVolume, StorageClass};
 use api::{Object, keys, replication};
 use control::LOCAL_PATH;
 use control::directory::{self, VOLUMES_DIR_ANNOTATION, clear_move, is_moving, provisioned_path};
-use control::moves::{localize, successor};
+use control::moves::{interim, localize, successor};
 use images::{Digest, ImageStore, files};
 use raft_store::View;
 use serde_json::json;
@@ -60,7 +60,7 @@ pub async fn fetch(
     let restic = open(config, &request.repository).await?;
     let snapshots = restic.snapshots().await?;
     let backup = match &request.backup {
-        Some(id) => catalog::find(&snapshots, id)?,
+        Some(id) => catalog::find_full(&snapshots, id)?,
         None => catalog::newest_of_only_cluster(&snapshots)?,
     };
     let manifest = super::read_manifest(&restic, backup).await?;
@@ -107,6 +107,13 @@ impl FetchedBackup {
             contents.left_out.iter().map(|line| format!("the backup leaves out the volume {line}"));
         let mut warnings: Vec<String> = contents.problems().into_iter().chain(left_out).collect();
 
+        for saved in &contents.volumes {
+            let copy = saved.copy.as_ref();
+            warnings.extend(
+                copy.and_then(|copy| restores::consistency_warning(&saved.claim, &contents.id, copy)),
+            );
+        }
+
         for volume in store::list(view, PersistentVolume::KIND, None) {
             if !replication::is_replicated(&volume) || successor::is_unfinished(&volume) {
                 continue;
@@ -116,7 +123,7 @@ impl FetchedBackup {
             let has_copy =
                 contents.volumes.iter().any(|saved| saved.name == volume.name() && saved.copy.is_some());
             if has_copy {
-                warnings.push(restores::local_volume_warning(&label, &volume));
+                warnings.push(restores::interim_warning(&label, "the other nodes have yet to join"));
             } else if selection::claim_of(view, &volume).is_some() {
                 warnings.push(format!(
                     "the backup has no data of the replicated volume {label}, so it waits for the nodes that have its copies. If they are lost, delete it, then create it again or restore it from another backup"
@@ -138,10 +145,10 @@ impl FetchedBackup {
         for backup_volume in &self.manifest.contents.volumes {
             let volume = store::get(view, PersistentVolume::KIND, "", &backup_volume.name);
             let Some((mut volume, copy)) = volume.zip(backup_volume.copy.clone()) else { continue };
+            let key = keys::object(PersistentVolume::KIND, "", &backup_volume.name);
             if replication::is_replicated(&volume) {
-                for (key, object) in self.localized(view, volume, copy, cluster, node) {
-                    plan = plan.put(&key, encode(object));
-                }
+                self.localize(view, &mut volume, copy, cluster, node);
+                plan = plan.put(&key, encode(volume));
                 continue;
             }
 
@@ -151,37 +158,31 @@ impl FetchedBackup {
 
             let parent = parent.to_string();
             clear_move(&mut volume);
+            interim::reset(&mut volume);
             pending::mark(&mut volume, &parent, cluster, copy);
-            plan = plan.put(&keys::object(PersistentVolume::KIND, "", &backup_volume.name), encode(volume));
+            plan = plan.put(&key, encode(volume));
         }
 
         let BackupRepository { location, credentials } = &self.repository;
-        let schedule = Settings::from_view(view).map_or(settings::DEFAULT_SCHEDULE, |old| old.schedule);
+        let old_settings = Settings::from_view(view).unwrap_or_default();
         let new_settings = Settings {
             location: location.clone(),
             node: settings::is_directory(location).then(|| node.into()),
-            schedule,
             // The other nodes have yet to join.
             not_before: clock::agreed()
                 .as_second()
-                .saturating_add_unsigned(schedule.every_s.min(u32::MAX.into())),
+                .saturating_add_unsigned(old_settings.schedule.every_s.min(u32::MAX.into())),
             sealed: settings::seal(credentials, keys, super::random_nonce()),
+            ..old_settings
         };
 
         plan.put(SETTINGS, json!(new_settings).to_string())
     }
 
-    /// A replicated volume as a local one that waits for its data, and its claim, each with its key. It goes to the
-    /// first node, unless its pods need another.
-    fn localized(
-        &self,
-        view: &View,
-        mut volume: Object,
-        copy: VolumeCopy,
-        cluster: &str,
-        first_node: &str,
-    ) -> Vec<(String, Object)> {
-        let node = localize::required_node(view, &volume).unwrap_or_else(|| first_node.into());
+    /// Turns a replicated volume into an interim one that waits for its data. It goes to the first node, unless its
+    /// pods need another.
+    fn localize(&self, view: &View, volume: &mut Object, copy: VolumeCopy, cluster: &str, first_node: &str) {
+        let node = localize::required_node(view, volume).unwrap_or_else(|| first_node.into());
         let class = store::get(view, StorageClass::KIND, "", LOCAL_PATH);
         let other_node = if node == first_node { None } else { store::get(view, Node::KIND, "", &node) };
         let node_directory = other_node.as_ref().and_then(|node| node.annotation(VOLUMES_DIR_ANNOTATION));
@@ -189,16 +190,8 @@ impl FetchedBackup {
             .and_then(|class| directory::of_class(StorageClass::of(&class)))
             .unwrap_or_else(|| node_directory.unwrap_or(&self.volumes_directory).into());
 
-        let mut objects = Vec::new();
-        if let Some(mut claim) = selection::claim_of(view, &volume) {
-            localize::localize_claim(&mut claim);
-            objects.push((keys::object(PersistentVolumeClaim::KIND, claim.namespace(), claim.name()), claim));
-        }
-
-        localize::localize(&mut volume, &node);
-        pending::mark(&mut volume, &parent, cluster, copy);
-        objects.push((keys::object(PersistentVolume::KIND, "", volume.name()), volume));
-        objects
+        localize::localize(volume, &node);
+        pending::mark(volume, &parent, cluster, copy);
     }
 }
 

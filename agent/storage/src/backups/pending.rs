@@ -17,6 +17,7 @@ use api::Object;
 use api::skein_v1::VolumeCopy;
 use api::typed::{PersistentVolume, PersistentVolumeClaim};
 use control::directory::{RESTORE_ANNOTATION, provisioned_path, volume_node};
+use control::moves::interim;
 use raft_store::View;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -71,10 +72,14 @@ pub async fn run(backups: Arc<Backups>) {
 
 fn marked_volumes(view: &View, node: &str) -> Vec<Arc<Object>> {
     let mut volumes = store::list_shared(view, PersistentVolume::KIND, None);
-    volumes.retain(|volume| {
-        volume.annotation(RESTORE_ANNOTATION).is_some() && volume_node(volume) == Some(node)
-    });
+    volumes.retain(|volume| is_marked_for(volume, node));
     volumes
+}
+
+fn is_marked_for(volume: &Object, node: &str) -> bool {
+    volume.annotation(RESTORE_ANNOTATION).is_some()
+        && volume_node(volume) == Some(node)
+        && !interim::awaits_direct_restore(volume)
 }
 
 /// Restores a volume if it waits, and removes its annotation. Returns whether that succeeded.
@@ -82,7 +87,7 @@ async fn restore_and_unmark(backups: &Backups, name: &str) -> bool {
     let cluster = &backups.cluster;
     let Ok(view) = backups.linearizable_view().await else { return false };
     let volume = store::get(&view, PersistentVolume::KIND, "", name);
-    let Some(volume) = volume.filter(|volume| volume_node(volume) == Some(cluster.name())) else {
+    let Some(volume) = volume.filter(|volume| is_marked_for(volume, cluster.name())) else {
         return true;
     };
 

@@ -1,8 +1,8 @@
 //! Restores single volumes into a running cluster.
 //!
 //! A claim that has a volume gets its data replaced by a move ([`crate::volume_moves`]), which keeps the current data
-//! until the copy is complete. Any other claim gets a new volume that waits for its data ([`super::pending`]). That
-//! volume is always local.
+//! until the copy is complete. Any other claim gets a new volume that waits for its data ([`super::pending`]). For a
+//! replicated class, that is an [`interim`] volume.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,13 +14,14 @@ use agent_members::recovery::RECOVERY_AUDIT_PREFIX;
 use agent_objects::objects::delete::DeleteOptions;
 use agent_objects::objects::{Target, WriteOptions};
 use api::Object;
-use api::quantity::Quantity;
 use api::replication::{self, Record};
-use api::skein_v1::{BackupVolume, MoveRequest, RestoringVolume, VolumeCopy, VolumeRestore, VolumeRestoring};
+use api::skein_v1::{BackupVolume, Consistency, MoveRequest, RestoringVolume};
+use api::skein_v1::{VolumeCopy, VolumeMove, VolumeRestore, VolumeRestoring};
 use api::typed::{Node, PersistentVolume, PersistentVolumeClaim, StorageClass};
 use control::LOCAL_PATH;
 use control::directory::{self, DIRECTORY_FINALIZER, VOLUMES_DIR_ANNOTATION};
 use control::health::{Health, nodes_with_health};
+use control::moves::interim::{self, Interim};
 use raft_store::View;
 use serde_json::{Value, json};
 use tracing::{Instrument, debug, debug_span};
@@ -28,7 +29,7 @@ use tracing::{Instrument, debug, debug_span};
 use super::catalog::{self, Manifest, Snapshot};
 use super::restic::Restic;
 use super::volume_jobs::Publish;
-use super::{BackupError, Backups, file_error, pending};
+use super::{BackupError, Backups, file_error, pending, selection};
 use crate::volume_moves::{Fill, FillRequest, Mover};
 
 /// A volume in a backup, with its PersistentVolume and claim as they were.
@@ -38,6 +39,26 @@ struct Source {
     copy: VolumeCopy,
     /// The PersistentVolume, then the claim.
     objects: [Value; 2],
+}
+
+impl Source {
+    fn is_replicated(&self) -> bool {
+        let volume = Object(self.objects[0].clone());
+        replication::is_replicated(&volume) || Interim::of(&volume).is_some()
+    }
+
+    /// What a new claim requests. The capacity may be rounded up, and the original manifest could not lower it again.
+    fn requests(&self) -> &Value {
+        let [volume, claim] = &self.objects;
+        let capacity = PersistentVolume::new(volume).spec().capacity().quantity("storage");
+        let requested = PersistentVolumeClaim::new(claim).spec().resources().requests().quantity("storage");
+
+        if requested.is_some() && requested <= capacity {
+            &claim["spec"]["resources"]["requests"]
+        } else {
+            &volume["spec"]["capacity"]
+        }
+    }
 }
 
 /// The data of moves that have an origin, which maps each claim to its snapshot.
@@ -91,7 +112,8 @@ impl Backups {
                 Some(id) => Some(catalog::find(&snapshots, id)?),
                 None => catalog::newest_with_claim(&snapshots, &self.lineage(&view), &label),
             };
-            let mut source = find_source(&restic, manifest_snapshot, &label).await?;
+            let source = find_source(&restic, manifest_snapshot, &label).await?;
+            result.warnings.extend(consistency_warning(&label, &source.backup, &source.copy));
 
             let claim = store::get(&view, PersistentVolumeClaim::KIND, &namespace, name);
             let is_bound = |claim: &Object| !PersistentVolumeClaim::of(claim).spec().volume_name().is_empty();
@@ -100,12 +122,13 @@ impl Backups {
                 check_fit(&view, claim.as_ref(), &source)?;
                 origin.insert(name.clone(), source.copy.snapshot.clone());
             } else {
-                result.warnings.extend(make_local(&view, &mut source, claim.as_ref(), (&namespace, name)));
                 let location = choose_location(&view, node.as_deref(), &source)?;
-                to_create.push((
-                    new_objects(&source, claim.clone(), (&namespace, name), &location),
-                    claim.is_some(),
-                ));
+                let mut objects = new_objects(&source, claim.clone(), (&namespace, name), &location);
+                if needs_replication(&view, &objects[1], &source) {
+                    result.warnings.extend(make_interim(&view, &mut objects, &source.copy));
+                }
+
+                to_create.push((objects, claim.is_some()));
             }
 
             let Source { backup, copy, .. } = source;
@@ -115,7 +138,10 @@ impl Backups {
         if !origin.is_empty() {
             let claims = origin.keys().cloned().collect();
             let request = MoveRequest { namespace, claims, node, dry_run, ..MoveRequest::default() };
-            result.replacement = Some(mover.start(request, Some(json!(origin))).await?);
+            let record = mover.start(request, Some(json!(origin))).await?;
+
+            result.warnings.extend(replacement_warnings(&view, &record));
+            result.replacement = Some(record);
         }
 
         if !dry_run {
@@ -214,44 +240,52 @@ fn check_fit(view: &View, claim: Option<&Object>, source: &Source) -> Result<(),
     )))
 }
 
-/// Gives a replicated source the class of local volumes. Returns a warning if the claim is meant to be replicated.
-fn make_local(
-    view: &View,
-    source: &mut Source,
-    claim: Option<&Object>,
-    (namespace, name): (&str, &str),
-) -> Option<String> {
-    let old_volume = Object(source.objects[0].clone());
-    if replication::is_replicated(&old_volume) {
-        source.objects[0]["spec"]["storageClassName"] = json!(LOCAL_PATH);
+pub(super) fn consistency_warning(label: &str, backup: &str, copy: &VolumeCopy) -> Option<String> {
+    (copy.consistency == Some(Consistency::Changed)).then(|| {
+        format!(
+            "volume {label} changed while backup {backup} read it, so a database in it may be corrupt: check the data, or restore another backup"
+        )
+    })
+}
+
+/// The claim's class decides. One that is missing may yet be created as it was.
+fn needs_replication(view: &View, claim: &Object, source: &Source) -> bool {
+    let name = control::class::name_of(claim).unwrap_or_default();
+
+    match store::get(view, StorageClass::KIND, "", name) {
+        Some(class) => StorageClass::of(&class).provisioner() == replication::PROVISIONER,
+        None => source.is_replicated() && source.objects[0]["spec"]["storageClassName"] == name,
+    }
+}
+
+/// Marks a new volume for a direct restore, or returns a warning that it has to wait for its second copy.
+fn make_interim(view: &View, [volume, claim]: &mut [Object; 2], copy: &VolumeCopy) -> Option<String> {
+    let node = directory::volume_node(volume).unwrap_or_default();
+    let problem = interim::check_nodes(view, claim, node).err();
+    let origin = problem.is_none().then(|| json!({claim.name(): copy.snapshot}));
+    Interim { origin, problem: problem.clone(), ..Interim::default() }.write(volume);
+
+    Some(interim_warning(&selection::claim_label(volume), &problem?))
+}
+
+/// Names the replicated volumes that a move replaces with interim ones.
+fn replacement_warnings(view: &View, record: &VolumeMove) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for moved in record.volumes.iter().filter(|moved| moved.is_from_replicated() && !moved.is_to_replicated())
+    {
+        let claim = store::get(view, PersistentVolumeClaim::KIND, &record.namespace, &moved.claim);
+        let problem = claim.and_then(|claim| interim::check_nodes(view, &claim, &record.to).err());
+        let reason = problem.as_deref().unwrap_or("the nodes lack the space for all volumes at once");
+
+        warnings.push(interim_warning(&format!("{}/{}", record.namespace, moved.claim), reason));
     }
 
-    let label = format!("{namespace}/{name}");
-    let Some(claim) = claim else {
-        return replication::is_replicated(&old_volume).then(|| local_volume_warning(&label, &old_volume));
-    };
-
-    let spec = PersistentVolumeClaim::of(claim).spec();
-    let class = store::get(view, StorageClass::KIND, "", spec.storage_class_name()?)?;
-    let size = spec.resources().requests().quantity("storage").unwrap_or_default();
-    (StorageClass::of(&class).provisioner() == replication::PROVISIONER)
-        .then(|| conversion_hint(&label, class.name(), size))
+    warnings
 }
 
-/// Says that a volume, which was replicated as `old_volume`, is restored as a local one.
-pub(super) fn local_volume_warning(label: &str, old_volume: &Object) -> String {
-    let spec = PersistentVolume::of(old_volume).spec();
-    let class = spec.storage_class_name();
-
-    conversion_hint(label, class, spec.capacity().quantity("storage").unwrap_or_default())
-}
-
-fn conversion_hint(label: &str, class: &str, size: Quantity) -> String {
-    let (namespace, name) = label.split_once('/').unwrap_or(("default", label));
-    let mebibytes = replication::rounded_size(size.units().unsigned_abs()) >> 20;
-
+pub(super) fn interim_warning(label: &str, reason: &str) -> String {
     format!(
-        "volume {label} is restored as a local volume, with one copy. To replicate it afterwards, run 'skein volume convert -n {namespace} {name} --class {class} --size {mebibytes}M'"
+        "volume {label} is restored with only one copy: {reason}. It is replicated as soon as possible, which restarts its pods"
     )
 }
 
@@ -272,6 +306,7 @@ fn choose_location(
     };
 
     let class = source.objects[0]["spec"]["storageClassName"].as_str().unwrap_or("");
+    let class = if source.is_replicated() { LOCAL_PATH } else { class };
     let class = store::get(view, StorageClass::KIND, "", class);
     let class_directory = class.and_then(|class| directory::of_class(StorageClass::of(&class)));
 
@@ -289,7 +324,7 @@ fn new_objects(
     let claim = claim.unwrap_or_else(|| {
         let spec = json!({
             "accessModes": old_volume["spec"]["accessModes"], "storageClassName": old_volume["spec"]["storageClassName"],
-            "resources": {"requests": old_volume["spec"]["capacity"]},
+            "resources": {"requests": source.requests()},
         });
 
         let mut metadata = json!({"namespace": namespace, "name": name});

@@ -125,7 +125,9 @@ pub async fn advance(cluster: &Arc<Cluster>, before: &VolumeMove, mut after: Vol
 fn phase_event(view: &View, record: &VolumeMove, claim: &Object) -> Option<Report> {
     let VolumeMove { from, to, reason, .. } = record;
     let normal = |name, text: String| Some(Report::normal(PersistentVolumeClaim::KIND, claim, name, &text));
-    let new_class = record.conversion.as_ref().map(|conversion| &conversion.class);
+    let is_direct_restore = moves::interim::is_direct_restore(record);
+    let conversion = record.conversion.as_ref().filter(|_| !is_direct_restore);
+    let new_class = conversion.map(|conversion| &conversion.class);
 
     match (record.phase, record.origin.is_some()) {
         (MovePhase::Copying, _) if let Some(class) = new_class => {
@@ -136,6 +138,7 @@ fn phase_event(view: &View, record: &VolumeMove, claim: &Object) -> Option<Repor
         }
         (MovePhase::Copying, false) => normal("Moving", format!("Copying the volume from {from} to {to}")),
         (MovePhase::Copying, true) => normal("Restoring", format!("Restoring the volume on {to}")),
+        (MovePhase::Stopping, _) if is_direct_restore => None,
         (MovePhase::Stopping, _) => normal("StoppingPods", "Stopping the pods that use the volume".into()),
         (MovePhase::Finishing, _) => None,
         (MovePhase::Moved, false) => normal("Moved", format!("Moved the volume from {from} to {to}")),

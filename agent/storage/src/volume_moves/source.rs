@@ -116,6 +116,11 @@ fn locate(
 /// Deletes the pods, and returns once none of their containers can write to the volumes. No new one starts,
 /// because this node has seen the phase.
 pub async fn stop_users(mover: &Mover, record: &VolumeMove) -> Result<(), String> {
+    // The pods are still waiting for the data.
+    if moves::interim::is_direct_restore(record) {
+        return Ok(());
+    }
+
     // The copy may have taken hours, so the check at the start of the move is outdated.
     replacements::until_recreatable(mover, record).await?;
 

@@ -6,6 +6,7 @@
 //! a directory is removed only after that is decided.
 
 pub mod destination;
+pub mod interim;
 pub mod localize;
 mod request;
 pub mod successor;
@@ -161,6 +162,10 @@ pub fn mounts(record: &VolumeMove, pod: &Object) -> bool {
 
 /// The pods that must be deleted before the final pass. The scheduler holds those that have no node.
 pub fn pods_to_stop(view: &View, record: &VolumeMove) -> Vec<Object> {
+    if interim::is_direct_restore(record) {
+        return Vec::new();
+    }
+
     let mut pods = users(view, record);
     pods.retain(|pod| {
         !pod.is_deleting() && !Pod::of(pod).has_ended() && !Pod::of(pod).spec().node_name().is_empty()
@@ -219,6 +224,10 @@ fn source_obstacle(view: &View, record: &VolumeMove, moved: &MovedVolume) -> Opt
         return Some(changed());
     };
 
+    if interim::is_direct_restore(record) && !interim::awaits_direct_restore(&volume) {
+        return Some(changed());
+    }
+
     let is_on_source = directory::volume_node(&volume) == Some(&record.from);
     if !moved.is_from_replicated() {
         return (!is_on_source || directory::provisioned_path(&volume) != Some(&moved.from_path))
@@ -266,6 +275,7 @@ pub fn apply(record: &VolumeMove, moved_volume: &MovedVolume, volume: &Object) -
         PersistentVolume::edit(&mut volume).spec().local().path().set(&moved_volume.to_path);
         PersistentVolume::edit(&mut volume).spec().node_affinity().set_json(binding::affinity(&record.to));
         binding::add_finalizer(&mut volume, DIRECTORY_FINALIZER);
+        interim::reset(&mut volume);
     }
 
     volume

@@ -1,5 +1,6 @@
 //! Mistakes in pods, workloads and volumes, and failures of nodes.
 
+use api::containers::lifecycle::PAUSED;
 use api::replication::{Damage, PROVISIONER, Record, ReplicaState};
 use api::skein_v1::Health::{Degraded, Failing, Healthy, Progressing};
 use control::health::Health as NodeHealth;
@@ -190,6 +191,24 @@ fn pending_claim_explains_its_pod() {
 
     cluster.add("PersistentVolumeClaim/data", json!({"spec": {"volumeName": "gone"}}));
     cluster.expect_outage("MissingVolume", "gone");
+}
+
+#[test]
+fn restored_volume_is_degraded_until_it_is_replicated() {
+    let mut cluster = Cluster::site();
+    cluster.mount_volume_on("host1");
+    cluster.set("PersistentVolumeClaim/data", "spec.volumeName", json!("pvc-1"));
+    cluster.add(
+        "PersistentVolume/pvc-1",
+        json!({"spec": {"local": {"path": "/v/pvc-1_data"}}, "status": {"phase": "Bound"}}),
+    );
+
+    let volume = cluster.object("PersistentVolume/pvc-1");
+    volume.set_annotation("pv.kubernetes.io/provisioned-by", "skein.dev/local-path");
+    volume.set_annotation(control::moves::interim::ANNOTATION, r#"{"problem": "add nodes"}"#);
+
+    assert_eq!(cluster.diagnose("Deployment/web").health, Healthy);
+    cluster.expect("PersistentVolumeClaim/data", Degraded, "VolumeNotReplicated", "add nodes");
 }
 
 #[test]
@@ -405,4 +424,16 @@ fn missing_tag_of_the_built_in_registry_must_be_built_or_pushed() {
 
     let cause = cluster.expect_outage("ImageUnavailable", "skein build -t registry.skein:5000/web:2");
     assert!(cause.message.ends_with("web:2: it is not in the built-in registry."), "{cause:?}");
+}
+
+#[test]
+fn paused_container_is_not_called_running() {
+    let mut cluster = Cluster::site();
+
+    for (status, summary) in [("True", "Paused"), ("False", "Running")] {
+        let conditions = [condition("Ready", "True", "", ""), condition(PAUSED, status, "", "")];
+        cluster.set("Pod/web-1", "status.conditions", json!(conditions));
+
+        assert_eq!(cluster.diagnose("Pod/web-1").summary, summary);
+    }
 }

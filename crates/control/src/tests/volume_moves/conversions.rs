@@ -1,5 +1,7 @@
 //! Tests the moves that replace a PersistentVolume: conversions, and restores of replicated volumes.
 
+mod interim;
+
 use api::Object;
 use api::replication::{
     self, CAPACITY_ANNOTATION, Capacity, DirectoryCapacity, Record, ReplicaState, Request,
@@ -296,4 +298,6 @@ fn localized_volume_stays_with_the_local_volumes_of_its_pod() {
     );
     assert_eq!(directory::provisioned_path(&restored), Some(path.as_str()));
     assert_eq!(directory::volume_node(&restored), Some("first"));
+    assert_eq!(restored.text("/spec/storageClassName"), "replicated");
+    assert!(moves::interim::Interim::of(&restored).is_some());
 }

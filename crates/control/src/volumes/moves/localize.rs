@@ -1,17 +1,16 @@
-//! Turns a replicated volume into a local one, for a restored cluster in which it has no copies.
+//! Turns a replicated volume into an [interim one](super::interim), for a restored cluster in which it has no copies.
 
 use std::collections::BTreeSet;
 
 use api::Object;
 use api::replication::{self, FINALIZER, RECORD_ANNOTATION};
-use api::typed::{PersistentVolume, PersistentVolumeClaim, Pod, Workload};
+use api::typed::{PersistentVolume, Pod, Workload};
 use raft_store::View;
-use serde_json::json;
 
+use super::interim::Interim;
 use super::request::{bound_claim, claims_of, mounted_together, pods_with_claims};
 use crate::fencing::policy;
 use crate::volumes::binding;
-use crate::volumes::class::{LEGACY_ANNOTATION, LOCAL_PATH};
 use crate::volumes::directory::{self, DIRECTORY_FINALIZER, PROVISIONED_BY, PROVISIONERS};
 
 /// The node that a volume's pods cannot leave: they name it, or also mount a local volume there.
@@ -48,23 +47,17 @@ fn named_node(view: &View, pod: &Object) -> Option<String> {
     (!node.is_empty()).then_some(node)
 }
 
-/// Makes it a volume of the class `local-path`, whose data is missing. The caller gives it a path.
+/// Makes it an interim volume of the same class, whose data is missing. The caller gives it a path.
 pub fn localize(volume: &mut Object, node: &str) {
     directory::clear_move(volume);
     volume.edit_meta().annotations().key(RECORD_ANNOTATION).remove();
     volume.set_annotation(PROVISIONED_BY, PROVISIONERS[0]);
+    Interim::default().write(volume);
 
     volume.edit_meta().finalizers().retain(|name| name != FINALIZER);
     binding::add_finalizer(volume, DIRECTORY_FINALIZER);
 
     let mut edit = PersistentVolume::edit(volume);
     edit.spec().csi().remove();
-    edit.spec().storage_class_name().set_json(json!(LOCAL_PATH));
     edit.spec().node_affinity().set_json(binding::affinity(node));
-}
-
-/// Gives the claim of such a volume its class.
-pub fn localize_claim(claim: &mut Object) {
-    claim.edit_meta().annotations().key(LEGACY_ANNOTATION).remove();
-    PersistentVolumeClaim::edit(claim).spec().storage_class_name().set(LOCAL_PATH);
 }

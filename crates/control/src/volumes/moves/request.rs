@@ -12,7 +12,7 @@ use api::typed::{PodTemplateSpec, Service, StatefulSet, StorageClass, Workload};
 use api::{Object, containers, keys, tmpfs};
 use raft_store::View;
 
-use super::successor;
+use super::{interim, successor};
 use crate::fencing::policy::{self, Objects};
 use crate::health::Health;
 use crate::key::ObjectKey;
@@ -64,7 +64,7 @@ pub(super) fn refusal(view: &View, record: &VolumeMove, pod: &Object) -> Option<
     let container = pod.annotation(containers::NAME).unwrap_or(name);
 
     match controller {
-        _ if pod.is_deleting() => None,
+        _ if pod.is_deleting() || interim::is_direct_restore(record) => None,
         None if pod.annotation_is_true(containers::CONTAINER) && is_in_place => (!Pod::of(pod).has_ended())
             .then(|| {
                 format!("container {container} is using the volume: stop it with 'skein stop {container}'")
@@ -384,8 +384,14 @@ fn plan_storage(
         let class =
             Class { name: &class_name, object: class_object.map(|cached| StorageClass::of(cached.object())) };
 
+        let current_size = || Record::of(volume).map_or(0, |copies| copies.size);
+        let size = record.conversion.as_ref().map_or_else(current_size, |conversion| conversion.size);
+        let new = NewVolume { claim, class, size };
+        let is_local =
+            !class.is_replicated() || successor::must_be_interim(cx.view, &inventory, &record, new);
+
         let moved = &mut record.volumes[index];
-        if moved.successor.is_none() || !class.is_replicated() {
+        if moved.successor.is_none() || is_local {
             // The name includes the move's ID, so that no earlier directory of the volume is ever reused.
             let prefix = format!("{}_{}", moved.successor.as_ref().unwrap_or(&moved.volume), record.id);
             let name = binding::directory_name(&prefix, claim.namespace(), claim.name());
@@ -393,9 +399,6 @@ fn plan_storage(
         }
 
         if moved.successor.is_some() {
-            let current_size = || Record::of(volume).map_or(0, |copies| copies.size);
-            let size = record.conversion.as_ref().map_or_else(current_size, |conversion| conversion.size);
-            let new = NewVolume { claim, class, size };
             let created = successor::create(cx, &mut inventory, &record, &record.volumes[index], new);
             successors.push(created.map_err(|reason| creation_error(&record, claim.name(), &reason))?);
         }
@@ -405,7 +408,7 @@ fn plan_storage(
 }
 
 fn creation_error(record: &VolumeMove, name: &str, reason: &str) -> String {
-    if record.origin.is_none() {
+    if record.conversion.is_some() {
         return format!("volume {name} cannot be converted: {reason}");
     }
 

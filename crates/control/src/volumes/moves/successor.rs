@@ -13,16 +13,18 @@ use raft_store::View;
 use serde_json::json;
 
 use super::Change;
+use super::interim::{self, Interim};
 use crate::fencing::policy::Objects;
-use crate::health;
 use crate::key::ObjectKey;
 use crate::step::Context;
 use crate::template;
 use crate::volumes::class::{self, Class, LEGACY_ANNOTATION};
 use crate::volumes::directory::{self, DIRECTORY_FINALIZER, MOVE_PHASE, MOVING_TO, PROVISIONED_BY};
+use crate::volumes::directory::{PROVISIONERS, RESTORE_ANNOTATION};
 use crate::volumes::replicated::inventory::{self, Inventory, PLANNED_RECORD, Preferences};
-use crate::volumes::replicated::provisioning::{NewVolume, space_for};
+use crate::volumes::replicated::provisioning::{NewVolume, requested_bytes, space_for};
 use crate::volumes::{binding, matching};
+use crate::{features, health};
 
 /// The annotation of a successor until its move ends: the volume that it is to replace.
 const REPLACES: &str = "skein.dev/replaces";
@@ -60,7 +62,7 @@ pub(super) fn create(
         },
     }));
 
-    if new.class.is_replicated() {
+    if moved.is_to_replicated() {
         PersistentVolume::edit(&mut volume).spec().csi().set_json(new.csi_source(name));
 
         // Nodes may not have reported their capacity for this class yet. The volume is then placed later.
@@ -71,12 +73,30 @@ pub(super) fn create(
         }
     } else {
         PersistentVolume::edit(&mut volume).spec().local().path().set(&moved.to_path);
+
+        if new.class.is_replicated() {
+            volume.set_annotation(PROVISIONED_BY, PROVISIONERS[0]);
+            Interim::default().write(&mut volume);
+        }
     }
 
     mark(&mut volume, record);
     let completed = template::complete(cx, PersistentVolume::KIND, "", volume);
     let claim_key = ObjectKey::new(PersistentVolumeClaim::KIND, new.claim.namespace(), new.claim.name());
     Ok(binding::bind(cx, (&claim_key, new.claim), completed.key, completed.object).volume.1)
+}
+
+/// Whether a restore must fill an [`interim`] volume, because a replicated one cannot be created now.
+pub(super) fn must_be_interim(
+    view: &View,
+    inventory: &Inventory<'_>,
+    record: &VolumeMove,
+    new: NewVolume<'_>,
+) -> bool {
+    record.conversion.is_none()
+        && view.version() >= features::RESTORED_REPLICAS
+        && new.check_on(&record.to, inventory).is_err()
+        && !awaits_reports(inventory, new)
 }
 
 fn awaits_reports(inventory: &Inventory<'_>, new: NewVolume<'_>) -> bool {
@@ -210,6 +230,11 @@ pub(super) fn changes(view: &View, record: &VolumeMove, moved: &MovedVolume) -> 
     for volume in old.iter_mut().chain(&mut new) {
         mark(volume, record);
     }
+    if record.phase == MovePhase::Failed
+        && let Some(old) = &mut old
+    {
+        interim::record_failure(old, record);
+    }
 
     let claim = view.object(PersistentVolumeClaim::KIND, &record.namespace, &moved.claim);
     match (record.phase, &mut old, &mut new, claim) {
@@ -248,16 +273,26 @@ fn switch(record: &VolumeMove, claim: &mut Object, old: &mut Object, new: &mut O
     new.edit_meta().labels().set_if_present(old.meta().labels());
     finish(new);
 
+    // Rounding up the request of a restored claim would make its manifest invalid, because claims cannot shrink.
+    let is_as_requested = record.conversion.as_ref().is_some_and(|conversion| {
+        class::name_of(claim) == Some(&conversion.class)
+            && replication::rounded_size(requested_bytes(claim)) == conversion.size
+    });
+
     let spec = PersistentVolume::of(new).spec();
     let mut edit = PersistentVolumeClaim::edit(claim);
     edit.spec().volume_name().set(new.name());
     edit.status().set_json(binding::status(new));
 
     // A restore keeps the claim's class and size, which may have been raised meanwhile.
-    if record.origin.is_none() {
+    if record.origin.is_none() && !is_as_requested {
         edit.spec().storage_class_name().set(class::name_of(new).unwrap_or_default());
         edit.spec().resources().requests().key("storage").set_if_present(spec.capacity().get("storage"));
         claim.edit_meta().annotations().key(LEGACY_ANNOTATION).remove();
+    }
+
+    for name in [interim::ANNOTATION, RESTORE_ANNOTATION] {
+        old.edit_meta().annotations().key(name).remove();
     }
 
     // An unreachable node may come back with data that is newer than the backup.

@@ -45,6 +45,15 @@ impl<'a> NewVolume<'a> {
         }
     }
 
+    /// Like [`Self::check`], with the primary on this node.
+    pub fn check_on(&self, primary: &str, inventory: &Inventory<'_>) -> Result<(), String> {
+        self.check(inventory)?;
+
+        inventory
+            .check_node(primary, &space_for(&[*self]))
+            .map_err(|reason| format!("node {primary} cannot hold a copy: {reason}"))
+    }
+
     /// The PersistentVolume with its primary on this node, or the reason why there can be none. It is not bound, and
     /// lacks the metadata that the server sets. The leader gives it its record as soon as it is stored.
     ///
@@ -56,13 +65,9 @@ impl<'a> NewVolume<'a> {
         inventory: &mut Inventory<'_>,
         preferences: &Preferences<'_>,
     ) -> Result<Object, String> {
-        self.check(inventory)?;
+        self.check_on(primary, inventory)?;
 
         let space = space_for(&[*self]);
-        inventory
-            .check_node(primary, &space)
-            .map_err(|reason| format!("node {primary} cannot hold a copy: {reason}"))?;
-
         let secondaries = inventory.rank(&space, Some(primary), preferences);
         let secondary = secondaries.first().ok_or("no other node can hold a copy")?;
         let volume = self.on_nodes(name, primary, secondary);

@@ -50,9 +50,15 @@ impl Restore {
         let from = from.map(|from| if from.contains('/') { Ok(from) } else { claim(&from) }).transpose()?;
 
         let mut request = VolumeRestore { namespace, claims, from, backup, node, dry_run: true };
+        let mut shown_warnings = Vec::new();
         if !yes {
-            let VolumeRestoring { volumes, .. } =
+            let VolumeRestoring { volumes, warnings, .. } =
                 client.post(&Endpoint::RestoreVolumes.path(), &request).await?;
+            for warning in &warnings {
+                output::warn(warning);
+            }
+            shown_warnings = warnings;
+
             let replaced_volumes: Vec<_> =
                 volumes.iter().filter(|volume| volume.replaces).map(describe).collect();
             let warning =
@@ -77,7 +83,7 @@ impl Restore {
         for volume in volumes.iter() {
             println!("Restoring {}.", describe(volume));
         }
-        for warning in &warnings {
+        for warning in warnings.iter().filter(|warning| !shown_warnings.contains(warning)) {
             output::warn(warning);
         }
 

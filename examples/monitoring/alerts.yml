@@ -72,10 +72,10 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "The replicated volume {{ $labels.persistentvolume }} of {{ $labels.namespace }}/{{ $labels.persistentvolumeclaim }} is not healthy. See 'skein doctor'."}
       - alert: SkeinBackupFailing
-        expr: max(skein_backup_overdue) > 0 or max(skein_backup_last_result{result!="complete"}) > 0
+        expr: max(skein_backup_overdue) > 0 or max(skein_backup_last_result{result!="complete"}) > 0 or max(skein_backup_check_result{result!="passed"}) > 0
         for: 15m
         labels: {severity: warning}
-        annotations: {summary: "The last backup failed, is partial or is overdue. See 'skein backup status'."}
+        annotations: {summary: "The last backup failed, is partial or is overdue, or the repository has not passed its check. See 'skein backup status'."}
       - alert: SkeinDnsFailures
         expr: sum by (node) (rate(skein_dns_responses_total{code="SERVFAIL"}[5m])) / sum by (node) (rate(skein_dns_responses_total[5m])) > 0.1
         for: 10m

@@ -57,7 +57,7 @@ pub async fn run(
                 () = agent_network::ingress::gateways::statuses::create_class_on_request(&images.objects, epoch) => {}
                 () = agent_server::server::aggregation::keeper::run(&images.objects, &credential) => {}
                 () = images.objects.check_policy_types() => {}
-                () = backups::runs::lead(&backups, epoch) => {}
+                () = backups::leader::lead(&backups, epoch) => {}
                 () = agent_operations::notifications::lead(&monitor.inspector, epoch) => {}
                 () = sessions::run(&cluster.store) => {}
                 _ = leadership.wait_for(|state| state.epoch != Some(epoch)) => {}

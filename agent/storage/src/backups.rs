@@ -1,19 +1,22 @@
 //! Backups of the cluster state, images and volumes to a restic repository (docs/operate/backups.md).
 //!
-//! The leader coordinates one backup at a time ([`runs`]), and each node saves what it holds ([`jobs`]). [`settings`],
+//! The leader coordinates one backup at a time ([`leader`]), and each node saves what it holds ([`jobs`]). [`settings`],
 //! [`selection`], [`hooks`] and [`catalog`] decide. [`restores`] and [`disaster`] bring the data back. This module
 //! is the side of the node that an operator talks to.
 
 mod catalog;
+mod checks;
 mod directory;
 pub mod disaster;
 pub mod exposure;
 mod hooks;
 pub mod jobs;
+pub mod leader;
 pub mod pending;
+mod requests;
 pub mod restic;
 pub mod restores;
-pub mod runs;
+mod runs;
 mod selection;
 pub mod settings;
 mod sys;
@@ -33,7 +36,8 @@ use agent_disks::images::Images;
 use agent_objects::objects::{Freshness, Objects, write_error};
 use api::errors::ApiError;
 use api::skein_v1::{
-    BackupChange, BackupContents, BackupHealth, BackupRepository, BackupStatus, BackupSummary, ScheduleChange,
+    BACKUP_MAX_PAUSE_ANNOTATION, BackupChange, BackupContents, BackupHealth, BackupPolicyChange,
+    BackupRepository, BackupStatus, BackupSummary, ScheduleChange,
 };
 use api::typed::PersistentVolume;
 use control::directory::{is_moving, volume_node};
@@ -45,9 +49,11 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use catalog::{Manifest, Removal, Snapshot};
+use checks::{CHECKS_KEY, Checks};
 use directory::Tunnel;
 use exposure::{ExposedPasswords, is_exposed};
 use jobs::Job;
+use requests::{VOLUME_REQUEST_KEY, VolumeRequest};
 use restic::Restic;
 use settings::{HISTORY_KEY, History, REQUEST_KEY, SETTINGS, Settings};
 
@@ -58,6 +64,17 @@ pub enum BackupError {
     NotConfigured,
     #[error("backups to a repository are available once all nodes are upgraded: see 'skein cluster status'")]
     ClusterTooOld,
+    #[error("this is available once all nodes run skein 0.4.0 or newer: see 'skein cluster status'")]
+    NeedsUpgrade,
+    #[error(
+        "the check takes longer than the time between two backups: raise 'skein backup configure --check-subsets'"
+    )]
+    CheckTooLong,
+    #[error(
+        "{node} has restic {version}, but 0.14 or newer is needed: replace it with a release from \
+         https://github.com/restic/restic/releases"
+    )]
+    OldRestic { node: String, version: String },
     #[error(
         "restic 0.14 or newer is missing on {node}: install it there, for example with 'apt install restic'"
     )]
@@ -127,6 +144,15 @@ async fn on_disk<T: Send + 'static>(
         .map_err(file_error(path))
 }
 
+fn task_failed(error: tokio::task::JoinError) -> BackupError {
+    BackupError::Invalid(error.to_string())
+}
+
+async fn select(view: &View) -> Result<selection::Selection, BackupError> {
+    let view = view.clone();
+    clock::blocking(move || selection::select(&view)).await.map_err(task_failed)
+}
+
 fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, BackupError> {
     serde_json::from_slice(bytes).map_err(|error| BackupError::Unreadable(error.to_string()))
 }
@@ -162,8 +188,23 @@ pub fn health(view: &View) -> Option<BackupHealth> {
         (None, false) => None,
     };
     health.notes.extend(note);
+    Checks::from_view(view).add_to(&mut health);
 
     Some(health)
+}
+
+/// The claims whose latest copy is not from one instant, as `NAMESPACE/NAME`, unless they have accepted that since.
+pub fn changed_claims(view: &View) -> Vec<String> {
+    let label = |name: &String| {
+        let volume = store::get(view, PersistentVolume::KIND, "", name)?;
+        let claim = selection::claim_of(view, &volume)?;
+        (claim.annotation(BACKUP_MAX_PAUSE_ANNOTATION) != Some("off"))
+            .then(|| selection::claim_label(&volume))
+    };
+
+    let mut claims: Vec<_> = History::from_view(view).changed.iter().filter_map(label).collect();
+    claims.sort();
+    claims
 }
 
 async fn read_manifest(restic: &Restic, backup: &Snapshot) -> Result<Manifest, BackupError> {
@@ -293,10 +334,20 @@ impl Backups {
             return Err(BackupError::ClusterTooOld);
         }
 
-        let BackupChange { repository, node, every, keep } = change;
+        let BackupChange { repository, node, every, keep, policy } = change;
+        let has_policies = view.version() >= features::BACKUP_POLICIES;
+        if !has_policies && policy != BackupPolicyChange::default() {
+            return Err(BackupError::NeedsUpgrade);
+        }
+
         let old_settings = Settings::from_view(&view).ok();
-        let old_schedule =
-            old_settings.as_ref().map_or(settings::DEFAULT_SCHEDULE, |old_settings| old_settings.schedule);
+        let mut base = old_settings.clone().unwrap_or_default();
+        if old_settings.is_none() && has_policies {
+            base.checks.every_s = checks::DEFAULT_INTERVAL_S;
+        }
+
+        let base = base.with_policy(&policy).map_err(BackupError::Invalid)?;
+        let old_schedule = base.schedule;
         let schedule =
             old_schedule.with_change(&ScheduleChange { every, keep }).map_err(BackupError::Invalid)?;
 
@@ -308,7 +359,7 @@ impl Backups {
 
         let mut plan = TransactionBuilder::new().expect_unchanged(SETTINGS, view.get(SETTINGS.as_bytes()));
         let mut new_settings = match (repository, &old_settings) {
-            (None, Some(old_settings)) => Settings { schedule, ..old_settings.clone() },
+            (None, Some(_)) => Settings { schedule, ..base },
             (None, None) => return Err(BackupError::Invalid("name a repository with --repository".into())),
             (Some(repository), _) => {
                 settings::check(&repository)?;
@@ -326,7 +377,8 @@ impl Backups {
                     check_idle(&view)?;
                     plan = plan
                         .expect_unchanged(HISTORY_KEY, view.get(HISTORY_KEY.as_bytes()))
-                        .delete(HISTORY_KEY);
+                        .delete(HISTORY_KEY)
+                        .delete(CHECKS_KEY);
                 }
 
                 let preparing_node = self.member(node.as_deref().unwrap_or(self.cluster.name()))?.name;
@@ -339,6 +391,7 @@ impl Backups {
                     schedule,
                     not_before: 0,
                     sealed: sealed_credentials,
+                    ..base
                 }
             }
         };
@@ -364,7 +417,12 @@ impl Backups {
         let exposed_passwords = ExposedPasswords::read(&view, &self.objects.keys).await?;
 
         let plan = exposed_passwords.remember(TransactionBuilder::new(), &view);
-        let plan = plan.delete(SETTINGS).delete(HISTORY_KEY).delete(REQUEST_KEY);
+        let plan = plan
+            .delete(SETTINGS)
+            .delete(HISTORY_KEY)
+            .delete(REQUEST_KEY)
+            .delete(VOLUME_REQUEST_KEY)
+            .delete(CHECKS_KEY);
         Ok(status(&self.write(plan).await?))
     }
 
@@ -426,17 +484,24 @@ fn status(view: &View) -> BackupStatus {
     let restoring = waiting_volumes
         .map(|volume| (selection::claim_label(volume), volume_node(volume).unwrap_or("").into()));
     let status = BackupStatus { restoring: restoring.collect(), ..BackupStatus::default() };
-    let Ok(Settings { location, node, schedule, .. }) = Settings::from_view(view) else { return status };
+    let Ok(settings) = Settings::from_view(view) else {
+        return BackupStatus { policy: Some(Settings::default().policy()), ..status };
+    };
 
-    let History { running, last, .. } = History::from_view(view);
+    let History { running, last, last_volume_backup, .. } = History::from_view(view);
     BackupStatus {
-        repository: Some(location),
-        node,
-        every_s: schedule.every_s,
-        keep: schedule.keep,
+        policy: Some(settings.policy()),
+        repository: Some(settings.location),
+        node: settings.node,
+        every_s: settings.schedule.every_s,
+        keep: settings.schedule.keep,
         queued: store::get_json(view, REQUEST_KEY),
         running: running.map(|(id, _)| id),
         last,
+        queued_volume_backup: VolumeRequest::from_view(view).map(|request| request.id),
+        last_volume_backup,
+        changed: changed_claims(view),
+        check: Checks::from_view(view).into_status(),
         health: health(view).unwrap_or_default(),
         ..status
     }

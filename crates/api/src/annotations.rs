@@ -1,8 +1,9 @@
-//! The annotations by which users configure how workloads heal.
+//! The annotations by which users configure how workloads heal and are backed up.
 
 use serde_json::Value;
 
-use crate::typed::Deployment;
+use crate::skein_v1::{BACKUP_MAX_PAUSE_ANNOTATION, parse_max_pause};
+use crate::typed::{Deployment, PersistentVolumeClaim};
 
 /// `"false"` excludes a Deployment from rebalancing, and `"true"` declares its `emptyDir` volumes disposable.
 pub const REBALANCE: &str = "skein.dev/rebalance";
@@ -36,7 +37,25 @@ pub fn warnings(type_name: &str, object: &Value) -> Vec<String> {
         ));
     }
 
+    warnings.extend(max_pause_warnings(type_name, object));
     warnings
+}
+
+fn max_pause_warnings(type_name: &str, object: &Value) -> Vec<String> {
+    const NAME: &str = BACKUP_MAX_PAUSE_ANNOTATION;
+
+    fn value_in(object: &Value) -> Option<&str> {
+        object["metadata"]["annotations"][NAME].as_str()
+    }
+
+    let is_claim = type_name == PersistentVolumeClaim::KIND.type_name;
+    if !is_claim && value_in(object).or(value_in(&object["spec"]["template"])).is_some() {
+        return vec![format!("annotation {NAME} has an effect only on a PersistentVolumeClaim")];
+    }
+
+    let templates = object["spec"]["volumeClaimTemplates"].as_array().into_iter().flatten();
+    let errors = templates.chain([object]).filter_map(|claim| parse_max_pause(value_in(claim)?).err());
+    errors.map(|error| format!("annotation {NAME}: {error}")).collect()
 }
 
 #[cfg(test)]
@@ -69,5 +88,22 @@ mod tests {
             warnings(deployment, &json!({"spec": {"template": annotated("true")}}))[0]
                 .contains("own metadata")
         );
+    }
+
+    #[test]
+    fn invalid_or_misplaced_backup_pause_is_reported() {
+        let annotated = |value| json!({"metadata": {"annotations": {BACKUP_MAX_PAUSE_ANNOTATION: value}}});
+        let claim = PersistentVolumeClaim::KIND.type_name;
+        for value in ["off", "1s", "1500ms", "1m"] {
+            assert_eq!(warnings(claim, &annotated(value)), [""; 0]);
+        }
+        for value in ["", "0", "10", "999ms", "61s", "-5s", "true"] {
+            assert!(warnings(claim, &annotated(value))[0].contains("from 1s to 1m"), "{value}");
+        }
+
+        let set = StatefulSet::KIND.type_name;
+        let with_template = json!({"spec": {"volumeClaimTemplates": [annotated("2m")]}});
+        assert!(warnings(set, &with_template)[0].contains("from 1s to 1m"));
+        assert!(warnings(set, &annotated("10s"))[0].contains("only on a PersistentVolumeClaim"));
     }
 }

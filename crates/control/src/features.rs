@@ -119,6 +119,14 @@ pub const VOLUME_REPAIRS: Version = RELEASE_0_4;
 pub const VOLUME_USAGE: Version = RELEASE_0_4;
 /// Alerts for every entry in the list of problems, and receivers' filters and silences.
 pub const ALL_ALERTS: Version = RELEASE_0_4;
+/// Backups that pause pods to copy their volumes from one instant.
+pub const BACKUP_PAUSES: Version = RELEASE_0_4;
+/// Backups of selected volumes, retention by calendar, and checks of the repository.
+pub const BACKUP_POLICIES: Version = RELEASE_0_4;
+/// A restored volume is replicated again.
+pub const RESTORED_REPLICAS: Version = RELEASE_0_4;
+/// The Node conditions `StoreDiskHangs` and `StoreDiskLow`.
+pub const DISK_CONDITIONS: Version = RELEASE_0_4;
 
 #[cfg(test)]
 mod tests {

@@ -2,8 +2,8 @@
 
 use api::skein_v1::copies::{State, describe_problem};
 use api::skein_v1::{
-    BackupHealth, BackupResult, CREDENTIAL_KIND, ClusterPart, Diagnosis, ExpiringCredential, Health,
-    ObjectRef, StoreSize,
+    BackupHealth, BackupResult, CREDENTIAL_KIND, CheckResult, ClusterPart, Diagnosis, ExpiringCredential,
+    Health, ObjectRef, StoreSize,
 };
 
 use crate::finding::{Cause, Finding, listed};
@@ -115,6 +115,22 @@ fn backups(health: Option<&BackupHealth>) -> Finding {
         return Finding::new("off", [cause.remedy("Run 'skein backup configure'")]);
     };
 
+    let mut finding = last_backup(health);
+    let cause = match health.check_result {
+        Some(CheckResult::Damaged) => {
+            Cause::failing("BackupRepositoryDamaged", "The repository is damaged, so backups may not restore")
+        }
+        Some(CheckResult::Failed) => {
+            Cause::degraded("BackupCheckFailed", "The repository could not be checked")
+        }
+        Some(CheckResult::Passed) | None => return finding,
+    };
+
+    finding.causes.push(cause.remedy("See 'skein backup status'"));
+    Finding::new("the repository has not passed its check", finding.causes)
+}
+
+fn last_backup(health: &BackupHealth) -> Finding {
     let cause = match health.last_result {
         Some(BackupResult::Failed) => Cause::failing("BackupFailed", "The last backup failed"),
         _ if health.overdue => Cause::failing("BackupOverdue", "A backup is overdue"),

@@ -37,6 +37,7 @@ type Memos = BTreeMap<(TypeId, String), Rc<dyn Any>>;
 pub struct Reader<'a> {
     source: &'a dyn Source,
     now: Timestamp,
+    changed_during_backup: OnceCell<Vec<String>>,
     memos: RefCell<Memos>,
     unready_nodes: OnceCell<BTreeSet<String>>,
     cluster: OnceCell<Option<ClusterFacts>>,
@@ -47,6 +48,7 @@ impl<'a> Reader<'a> {
         Reader {
             source,
             now,
+            changed_during_backup: OnceCell::new(),
             memos: RefCell::default(),
             unready_nodes: OnceCell::new(),
             cluster: OnceCell::new(),
@@ -80,6 +82,12 @@ impl<'a> Reader<'a> {
     /// `None` if the caller may not list the receivers.
     pub fn failing_receivers(&self) -> Option<Vec<(String, DeliveryFailure)>> {
         self.source.allows_cluster("notifications").then(|| self.source.failing_receivers())
+    }
+
+    /// Whoever has read a claim may know this.
+    pub fn has_changed_during_backup(&self, claim: &Object) -> bool {
+        let claims = self.changed_during_backup.get_or_init(|| self.source.changed_during_backup());
+        claims.contains(&format!("{}/{}", claim.namespace(), claim.name()))
     }
 
     /// `None` also if the caller may not read the Secret.

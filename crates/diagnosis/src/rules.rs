@@ -45,7 +45,7 @@ fn rules(kind: &Kind) -> Option<Rules> {
         }
         Node::ID => |reader, _, node| nodes::examine(reader, node),
         PersistentVolume::ID => |reader, _, volume| claims::examine_volume(reader, volume),
-        PersistentVolumeClaim::ID => |reader, _, claim| claims::examine(reader, claim),
+        PersistentVolumeClaim::ID => |reader, _, claim| claims::examine_with_backup(reader, claim),
         Pod::ID => |reader, _, pod| pods::examine(reader, pod),
         Service::ID => |reader, _, service| services::examine(reader, service),
         _ if workloads::SERVING_KINDS.contains(&kind) => workloads::examine,

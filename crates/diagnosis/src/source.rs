@@ -29,6 +29,9 @@ pub trait Source {
 
     fn cluster(&self) -> ClusterFacts;
 
+    /// The claims that changed while their last backup read them, as `NAMESPACE/NAME`.
+    fn changed_during_backup(&self) -> Vec<String>;
+
     /// The receivers of notifications that accept no message, by name.
     fn failing_receivers(&self) -> Vec<(String, DeliveryFailure)>;
 

@@ -12,7 +12,7 @@ use agent_disks::images::copies::report::{self, ImageHealth};
 use agent_disks::volumes;
 use agent_disks::volumes::jobs::{MeasureSpace, Space};
 use api::Object;
-use api::skein_v1::BackupResult;
+use api::skein_v1::{BackupResult, CheckResult};
 use api::typed::{ConditionStatus, PersistentVolume, PersistentVolumeClaim, Pod};
 use control::directory::provisioned_path;
 use control::health::{Health, nodes_with_health};
@@ -250,6 +250,26 @@ fn add_backups(page: &mut Page, view: &View) {
         "skein_backup_last_success_timestamp_seconds",
         "When the last complete or partial backup started. Reported by the leader",
         health.last_success.map_or(0.0, |time| time.as_second() as f64),
+    );
+
+    page.gauge(
+        "skein_backup_changed_volumes",
+        "Volumes that changed while their last backup read them. Reported by the leader",
+        agent_storage::backups::changed_claims(view).len() as f64,
+    );
+
+    let results = [CheckResult::Passed, CheckResult::Damaged, CheckResult::Failed];
+    let results = results.map(|result| (result.as_str(), usize::from(health.check_result == Some(result))));
+    page.add(
+        "skein_backup_check_result",
+        "What the checks of the repository have found. Reported by the leader",
+        rows_by("result", results),
+    );
+
+    page.gauge(
+        "skein_backup_check_last_success_timestamp_seconds",
+        "When the repository last passed a check. Reported by the leader",
+        health.last_passed_check.map_or(0.0, |time| time.as_second() as f64),
     );
 }
 

@@ -114,6 +114,10 @@ impl Source for StoreSource<'_> {
         facts::of(self.inputs)
     }
 
+    fn changed_during_backup(&self) -> Vec<String> {
+        agent_storage::backups::changed_claims(self.view)
+    }
+
     fn failing_receivers(&self) -> Vec<(String, DeliveryFailure)> {
         (self.inputs.inspector.failing_receivers)(self.view)
     }

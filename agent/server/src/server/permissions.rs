@@ -282,7 +282,9 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         Endpoint::BackupStatus | Endpoint::ListBackups => skein("list", "backups"),
         // Whoever chooses the repository gets all data and keys.
         Endpoint::ConfigureBackups | Endpoint::DisableBackups => Attributes::everything(),
-        Endpoint::CreateBackup => skein("create", "backups"),
+        Endpoint::CreateBackup | Endpoint::BackUpVolumes | Endpoint::CheckBackups => {
+            skein("create", "backups")
+        }
         Endpoint::InspectBackup(id) => skein("get", "backups").named("", id),
         Endpoint::RemoveBackup(id) => skein("delete", "backups").named("", id),
         Endpoint::RestoreVolumes => skein("create", "backups/restore"),

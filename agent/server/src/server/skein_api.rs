@@ -213,6 +213,8 @@ async fn dispatch(
         Endpoint::DisableBackups => http::reply(200, &server.backups.disable().await?),
         Endpoint::ListBackups => http::reply(200, &server.backups.list().await?),
         Endpoint::CreateBackup => backups::create(&server.backups).await,
+        Endpoint::BackUpVolumes => backups::back_up_volumes(&server.backups, request).await,
+        Endpoint::CheckBackups => backups::check(&server.backups, request).await,
         Endpoint::InspectBackup(id) => http::reply(200, &server.backups.inspect(id).await?),
         Endpoint::RemoveBackup(id) => backups::remove(&server.backups, id).await,
         Endpoint::SearchBackups => backups::search(&cluster.config, request).await,

@@ -3,15 +3,18 @@
 //! A backup is several snapshots with the same tags. The one with its [`Manifest`] is written last, and only that one makes
 //! it a backup. What a backup could not save, it takes over from the previous one.
 
+mod expiry;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::skein_v1::{BackupContents, BackupResult, BackupSummary};
+use api::skein_v1::{BackupContents, BackupResult, BackupRetention, BackupSummary};
 use images::Digest;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::BackupError;
+use super::settings::Scope;
 
 /// The tag of every snapshot that skein writes.
 pub const SKEIN_TAG: &str = "skein";
@@ -20,6 +23,8 @@ pub const MANIFEST_KIND: &str = "manifest";
 pub const STATE_KIND: &str = "state";
 pub const VOLUME_KIND: &str = "volume";
 pub const IMAGES_KIND: &str = "images";
+/// The manifest of a backup of selected volumes. Releases before 0.4.0 ignore it, so they restore no cluster from it.
+const VOLUME_MANIFEST_KIND: &str = "volume-manifest";
 /// The version of the manifest's format.
 pub const MANIFEST_FORMAT: u32 = 1;
 
@@ -45,6 +50,15 @@ impl Snapshot {
         self.tag_values(name).next().unwrap_or("")
     }
 
+    /// `None` unless it is a manifest.
+    fn scope(&self) -> Option<Scope> {
+        match self.tag("kind") {
+            MANIFEST_KIND => Some(Scope::Cluster),
+            VOLUME_MANIFEST_KIND => Some(Scope::Volumes),
+            _ => None,
+        }
+    }
+
     /// The cluster and the backup that wrote it.
     fn owner(&self) -> (&str, &str) {
         (self.tag("cluster"), self.tag("backup"))
@@ -58,6 +72,7 @@ impl Snapshot {
             time: self.time,
             result: if is_partial { BackupResult::Partial } else { BackupResult::Complete },
             bytes: self.tag("bytes").parse().unwrap_or(0),
+            volumes: self.tag_values("volume").map(String::from).collect(),
         }
     }
 }
@@ -113,8 +128,16 @@ impl Manifest {
     /// The tags of its own snapshot. They name all that it uses, so that retention has to read no manifest.
     pub fn tags(&self, bytes: u64) -> Vec<String> {
         let copies = self.contents.volumes.iter().filter_map(|volume| Some(&volume.copy.as_ref()?.snapshot));
-        let used_snapshots = copies.chain(self.blobs.keys()).chain([&self.state]);
-        let mut tags = tags(&self.contents.cluster, &self.contents.id, MANIFEST_KIND);
+        let state = Some(&self.state).filter(|state| !state.is_empty());
+        let used_snapshots = copies.chain(self.blobs.keys()).chain(state);
+
+        let BackupContents { cluster, id, volumes_only, volumes, .. } = &self.contents;
+        let mut tags = tags(cluster, id, if *volumes_only { VOLUME_MANIFEST_KIND } else { MANIFEST_KIND });
+        if *volumes_only {
+            let saved = volumes.iter().filter(|volume| volume.copy.is_some());
+            tags.extend(saved.map(|volume| format!("volume={}", volume.claim)));
+        }
+
         tags.extend([format!("result={}", self.result().as_str()), format!("bytes={bytes}")]);
         tags.extend(used_snapshots.map(|snapshot| format!("uses={}", short_id(snapshot))));
         tags
@@ -128,8 +151,7 @@ fn short_id(id: &str) -> &str {
 
 /// The snapshots of all manifests, oldest first.
 pub fn backups(snapshots: &[Snapshot]) -> Vec<&Snapshot> {
-    let mut manifests: Vec<_> =
-        snapshots.iter().filter(|snapshot| snapshot.tag("kind") == MANIFEST_KIND).collect();
+    let mut manifests: Vec<_> = snapshots.iter().filter(|snapshot| snapshot.scope().is_some()).collect();
     manifests.sort_by_key(|snapshot| snapshot.time);
     manifests
 }
@@ -139,12 +161,48 @@ pub fn find<'a>(snapshots: &'a [Snapshot], id: &str) -> Result<&'a Snapshot, Bac
     found.ok_or_else(|| BackupError::NoSuchBackup(id.chars().take(60).collect()))
 }
 
-/// The newest backup, if all are of one cluster.
+/// Like [`find`], for a restore of the cluster.
+pub fn find_full<'a>(snapshots: &'a [Snapshot], id: &str) -> Result<&'a Snapshot, BackupError> {
+    let backup = find(snapshots, id)?;
+    if backup.scope() != Some(Scope::Cluster) {
+        return Err(BackupError::Invalid(format!(
+            "backup {id} holds only volumes: restore the cluster from another backup, and then run 'skein volume \
+             restore NAME --backup {id}'"
+        )));
+    }
+
+    Ok(backup)
+}
+
+/// The backups from which a partial one fills its gaps, newest first: the last full one, and later ones of the volumes
+/// that it lacks.
+pub fn predecessors<'a>(snapshots: &'a [Snapshot], contents: &BackupContents) -> Vec<&'a Snapshot> {
+    let is_missing =
+        |claim: &str| contents.volumes.iter().any(|volume| volume.claim == claim && volume.copy.is_none());
+    let mut found = Vec::new();
+
+    for backup in
+        backups(snapshots).into_iter().rev().filter(|backup| backup.tag("cluster") == contents.cluster)
+    {
+        if backup.scope() == Some(Scope::Cluster) {
+            found.push(backup);
+            break;
+        }
+        if backup.tag_values("volume").any(is_missing) {
+            found.push(backup);
+        }
+    }
+
+    found
+}
+
+/// The newest full backup, if all are of one cluster.
 pub fn newest_of_only_cluster(snapshots: &[Snapshot]) -> Result<&Snapshot, BackupError> {
+    let full_backups = backups(snapshots).into_iter().filter(|backup| backup.scope() == Some(Scope::Cluster));
     let newest: BTreeMap<&str, &Snapshot> =
-        backups(snapshots).into_iter().map(|backup| (backup.tag("cluster"), backup)).collect();
+        full_backups.map(|backup| (backup.tag("cluster"), backup)).collect();
     match newest.values().collect::<Vec<_>>().as_slice() {
-        [] => Err(BackupError::Invalid("the repository holds no backup".into())),
+        [] => Err(BackupError::Invalid("the repository holds no backup of a cluster".into())),
         [only] => Ok(only),
         several => {
             let descriptions = several
@@ -205,24 +263,32 @@ fn removal(
     Removal { data: data.map(|snapshot| snapshot.id.clone()).collect(), manifests }
 }
 
-/// Keeps the cluster's newest `keep` backups, among them `current` whatever the clocks say. Also removes the
-/// leftovers of its unfinished backups, so none may be running.
+/// Which backups outlive a new one.
+#[derive(Clone, Copy)]
+pub struct Keep {
+    pub last: usize,
+    pub calendar: BackupRetention,
+}
+
+/// Removes the cluster's expired backups, but never `current`, whatever the clocks say. Also removes the leftovers of
+/// its unfinished backups, so none may be running.
 pub fn retention(
     snapshots: &[Snapshot],
     (cluster, current): (&str, &str),
-    keep: usize,
+    keep: Keep,
     in_use: &[String],
 ) -> Removal {
-    let mut expired: Vec<_> =
+    let mut own: Vec<_> =
         backups(snapshots).into_iter().filter(|backup| backup.tag("cluster") == cluster).collect();
 
     // A backup that is dated after the current one comes from a clock that was ahead, and must not displace newer ones.
-    let current_time =
-        expired.iter().find(|backup| backup.tag("backup") == current).map(|backup| backup.time);
-    expired.sort_by_key(|backup| {
+    let current_time = own.iter().find(|backup| backup.tag("backup") == current).map(|backup| backup.time);
+    own.sort_by_key(|backup| {
         (backup.tag("backup") == current, current_time.is_none_or(|current_time| backup.time <= current_time))
     });
-    expired.truncate(expired.len().saturating_sub(keep));
+    own.reverse();
+
+    let expired = expiry::expired(&own, keep);
     removal(snapshots, &expired, in_use, |snapshot| snapshot.tag("cluster") == cluster)
 }
 
@@ -284,6 +350,7 @@ mod tests {
         }
 
         fn retain(&mut self, current: &str, keep: usize, in_use: &[String]) -> String {
+            let keep = Keep { last: keep, calendar: BackupRetention::default() };
             let remaining = self.apply(retention(&self.snapshots, ("a", current), keep, in_use));
             assert_eq!(retention(&self.snapshots, ("a", current), keep, in_use), Removal::default());
             remaining
@@ -376,5 +443,35 @@ mod tests {
         let mut missing = BTreeSet::from([b, c]);
         manifest.inherit_missing(&repository.previous, &repository.snapshots, &mut missing);
         assert_eq!((manifest.blobs, missing), (BTreeMap::from([("i1".into(), [b].into())]), [c].into()));
+    }
+
+    #[test]
+    fn volume_backup_restores_a_volume_but_no_cluster() {
+        let mut repository = Repository::default();
+        repository.back_up("a", 1, true);
+
+        let snapshot = repository.add("v2".into(), tags("a", "2", VOLUME_KIND));
+        let copy = Some(VolumeCopy { snapshot, ..VolumeCopy::default() });
+        let volumes = vec![BackupVolume { claim: "default/db".into(), copy, ..BackupVolume::default() }];
+        let mut contents = BackupContents {
+            id: "2".into(),
+            cluster: "a".into(),
+            volumes_only: true,
+            volumes,
+            ..Default::default()
+        };
+        repository.add("m2".into(), Manifest { contents: contents.clone(), ..Manifest::default() }.tags(0));
+        assert_eq!(repository.retain("2", 1, &[]), "s1 v1 m1 v2 m2");
+
+        let snapshots = &repository.snapshots;
+        assert_eq!(newest_with_claim(snapshots, &["a".into()], "default/db").unwrap().id, "m2");
+        assert_eq!(newest_of_only_cluster(snapshots).unwrap().id, "m1");
+        assert!(find_full(snapshots, "2").is_err());
+
+        contents.volumes[0].copy = None;
+        assert_eq!(
+            Vec::from_iter(predecessors(snapshots, &contents).iter().map(|backup| &backup.id)),
+            ["m2", "m1"]
+        );
     }
 }

@@ -4,10 +4,12 @@
 //! repository's locks that belong to this cluster. Commands that only read take no lock.
 
 mod cache;
+pub mod check;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ffi::OsStr;
 use std::io;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -95,9 +97,14 @@ pub async fn version(node: &str) -> Result<(u32, u32), BackupError> {
     // The output starts with `restic MAJOR.MINOR.PATCH`.
     let mut numbers = text.split([' ', '.']).skip(1).map(|number| number.parse::<u32>().ok());
     let version = numbers.next().flatten().zip(numbers.next().flatten());
-    version
-        .filter(|version| *version >= MIN_VERSION)
-        .ok_or_else(|| BackupError::NoRestic { node: node.into() })
+
+    match version {
+        Some(version) if version >= MIN_VERSION => Ok(version),
+        Some((major, minor)) => {
+            Err(BackupError::OldRestic { node: node.into(), version: format!("{major}.{minor}") })
+        }
+        None => Err(BackupError::NoRestic { node: node.into() }),
+    }
 }
 
 async fn resolve(path: &Path) -> Result<PathBuf, BackupError> {
@@ -187,7 +194,19 @@ impl Restic {
     /// Runs a command while `exchange` serves its input and output.
     async fn run_with<T, F: Future<Output = io::Result<T>>>(
         &self,
+        command: Command,
+        stall_timeout: Duration,
+        accept: Accept,
+        exchange: impl FnOnce(ChildStdin, ChildStdout) -> F,
+    ) -> Result<T, BackupError> {
+        self.run_observed(command, &mut ErrorOutput::default(), stall_timeout, accept, exchange).await
+    }
+
+    /// Like [`Restic::run_with`], and leaves what restic has reported in `error_output`.
+    async fn run_observed<T, F: Future<Output = io::Result<T>>>(
+        &self,
         mut command: Command,
+        error_output: &mut ErrorOutput,
         stall_timeout: Duration,
         accept: Accept,
         exchange: impl FnOnce(ChildStdin, ChildStdout) -> F,
@@ -206,12 +225,17 @@ impl Restic {
         let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), "0");
         debug!(pid, "started restic");
 
-        let mut error_output = ErrorOutput::default();
+        let exit = async {
+            if error_output.read(stderr).await.is_break() {
+                let _ = child.start_kill();
+            }
+            child.wait().await
+        };
         let completion = tokio::select! {
-            completion = async { tokio::join!(exchange(input, output), error_output.read(stderr), child.wait()) } => Some(completion),
+            completion = async { tokio::join!(exchange(input, output), exit) } => Some(completion),
             () = wait_until_stalled(pid, stall_timeout) => None,
         };
-        let Some((exchange_result, (), status)) = completion else {
+        let Some((exchange_result, status)) = completion else {
             error_output
                 .add(&format!("no progress for {} s: is the repository reachable?", stall_timeout.as_secs()));
             return Err(failed(error_output.text()));
@@ -236,7 +260,9 @@ impl Restic {
     /// Checks the credentials, and creates the repository if there is none.
     pub async fn open_or_create(&self) -> Result<(), BackupError> {
         match self.run(self.command(&["cat", "config", "--no-lock"]), SHORT_STALL_TIMEOUT).await {
-            Err(BackupError::Restic { why, .. }) if why.contains("Is there a repository") => {
+            Err(BackupError::Restic { why, .. })
+                if why.contains("Is there a repository") || is_missing_bucket(&why) =>
+            {
                 self.run(self.command(&["init"]), SHORT_STALL_TIMEOUT).await.map(drop)
             }
             opened => opened.map(drop),
@@ -433,22 +459,44 @@ async fn wait_until_stalled(pid: u32, period: Duration) {
     }
 }
 
+/// Newer versions retry this error for 15 minutes. restic prints only the server's text, which varies.
+fn is_missing_bucket(line: &str) -> bool {
+    let line = line.to_lowercase();
+    line.contains("stat: ")
+        && ["bucket does not exist", "bucket not found", "nosuchbucket"]
+            .iter()
+            .any(|text| line.contains(text))
+}
+
 /// The end of restic's error output.
 #[derive(Default)]
 struct ErrorOutput {
     lines: VecDeque<String>,
     /// Whether a file that still exists could not be read.
     has_unreadable_file: bool,
+    /// Only for `restic check`.
+    findings: Option<check::Findings>,
 }
 
 impl ErrorOutput {
-    async fn read(&mut self, errors: ChildStderr) {
+    /// Breaks once it is pointless to let restic continue.
+    async fn read(&mut self, errors: ChildStderr) -> ControlFlow<()> {
         let mut errors = BufReader::new(errors);
         let mut line = Vec::new();
         while let Ok(1..) = (&mut errors).take(MAX_LINE_BYTES).read_until(b'\n', &mut line).await {
-            self.add(&String::from_utf8_lossy(&line));
+            let text = String::from_utf8_lossy(&line);
+            self.add(&text);
+
+            if text.starts_with("Stat(<config/") && is_missing_bucket(&text) {
+                return ControlFlow::Break(());
+            }
+            if let Some(findings) = &mut self.findings {
+                findings.add(text.trim())?;
+            }
             line.clear();
         }
+
+        ControlFlow::Continue(())
     }
 
     fn add(&mut self, line: &str) {
@@ -526,5 +574,21 @@ mod tests {
             () = wait_until_stalled(busy.id().unwrap(), period) => panic!("a busy process has not stalled"),
             () = wait_until_stalled(idle.id().unwrap(), 2 * period) => {}
         }
+    }
+
+    #[tokio::test]
+    async fn retries_for_a_missing_bucket_are_not_awaited() {
+        let script = "echo 'Stat(<config/>) returned error, retrying after 961ms: Stat: The specified bucket does not \
+                      exist' >&2; exec sleep 60";
+        let mut child = Command::new("sh")
+            .args(["-c", script])
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
+
+        let mut output = ErrorOutput::default();
+        assert!(output.read(child.stderr.take().unwrap()).await.is_break());
+        assert!(is_missing_bucket(&output.text()));
     }
 }

@@ -1,37 +1,30 @@
-//! The leader's part: starts a backup when one is requested or due, collects what the nodes save, and applies the
-//! retention.
-//!
-//! A backup ends with its leader's term. The next leader records it as failed, and removes its leftovers with the next one.
+//! One backup on the leader: collects what the nodes save, writes the manifest, and applies the retention.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use agent_cluster::clock;
-use agent_cluster::store::{self, TransactionBuilder};
-use agent_cores::timing;
+use agent_cluster::store;
 use agent_disks::images::digests;
 use agent_members::recovery::backup;
 use agent_objects::objects::holds;
-use api::skein_v1::{BackupContents, BackupResult, BackupRun, VolumeCopy};
+use api::skein_v1::{BackupContents, BackupResult, BackupRun, Consistency, VolumeCopy};
 use api::typed::Image;
 use futures_util::future::join_all;
 use images::Digest;
 use jiff::Timestamp;
-use raft_store::{Epoch, View};
+use raft_store::View;
 use serde_json::json;
 use tokio::sync::Semaphore;
-use tracing::{Instrument, debug, debug_span, info, warn};
+use tracing::debug;
 
-use super::catalog::{self, Manifest};
+use super::catalog::{self, Keep, Manifest};
 use super::jobs::{Job, SavedBlobs, SavedVolumes};
 use super::restic::Restic;
 use super::selection::{self, Group};
-use super::settings::{HISTORY_KEY, History, REQUEST_KEY, SETTINGS, Settings};
-use super::{BackupError, Backups};
+use super::settings::{History, MAX_STORED_VOLUMES, Settings};
+use super::{BackupError, Backups, requests, task_failed};
 
-/// Interval between checks of whether a backup is due.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of nodes that save volumes at the same time.
 const MAX_CONCURRENT_NODES: usize = 8;
 /// The number of blobs in one job, which must fit a frame of the mesh.
@@ -39,108 +32,53 @@ const MAX_BLOBS_PER_JOB: usize = 50_000;
 /// How many problems and warnings of a run are kept in the store.
 const MAX_STORED_LINES: usize = 20;
 
-/// Runs while this node leads.
-pub async fn lead(backups: &Backups, epoch: Epoch) {
-    let store = &backups.cluster.store;
-    let mut changes = store.subscribe().key(SETTINGS).key(REQUEST_KEY).key(HISTORY_KEY);
-    loop {
-        let view = changes.view();
-        let Ok(settings) = Settings::from_view(&view) else {
-            drop(view);
-            if changes.changed().await.is_err() {
-                return;
-            }
-            continue;
+/// A backup that has ended.
+pub struct Outcome {
+    pub run: BackupRun,
+    /// `None` if it has failed.
+    pub contents: Option<BackupContents>,
+}
+
+impl Outcome {
+    pub fn new(id: String, started: Timestamp, saved: Result<Manifest, String>) -> Outcome {
+        let (result, problems) = match &saved {
+            Ok(manifest) => (manifest.result(), manifest.contents.problems()),
+            Err(why) => (BackupResult::Failed, vec![why.clone()]),
         };
+        let contents = saved.ok().map(|manifest| manifest.contents);
 
-        let history = History::from_view(&view);
-        let now = clock::agreed();
-        let id_if_due = || settings.is_due(&history, now.as_second()).then(super::new_backup_id);
-        if let Some((id, started)) = history.running.clone() {
-            let why = "it was interrupted, because the leader changed".into();
-            write_history(
-                backups,
-                epoch,
-                &view,
-                history.after_run(finished_run(id, started, Err(why)), true),
-            )
-            .await;
-        } else if let Some(id) = store::get_json(&view, REQUEST_KEY).or_else(id_if_due) {
-            let running = History { running: Some((id.clone(), now)), ..history.clone() };
-            let is_started = write_history(backups, epoch, &view, running).await;
-            drop(view);
-
-            if is_started {
-                let is_over =
-                    |view: &View| History::from_view(view).running.is_none_or(|(running, _)| running != id);
-                let backup = run_backup(backups, &id, now).instrument(debug_span!("backup", %id));
-                tokio::select! {
-                    run = backup => record_finished_run(backups, epoch, run).await,
-                    _ = changes.wait_for(is_over) => {}
-                }
+        let shortened = |mut lines: Vec<String>| {
+            if let Some(more @ 1..) = lines.len().checked_sub(MAX_STORED_LINES) {
+                lines.truncate(MAX_STORED_LINES);
+                lines.push(format!("{more} more: see 'skein backup inspect {id}'"));
             }
-        } else {
-            drop(view);
-            let _ = tokio::time::timeout(CHECK_INTERVAL, changes.changed()).await;
+            lines
+        };
+        let problems = shortened(problems);
+        let mut warnings =
+            shortened(contents.iter().flat_map(|contents| contents.warnings.clone()).collect());
+
+        let claims_with =
+            |consistency| contents.iter().flat_map(move |contents| contents.claims_with(consistency));
+        let changed = claims_with(Consistency::Changed).take(MAX_STORED_VOLUMES).collect();
+        let tolerated = claims_with(Consistency::Tolerated).take(MAX_STORED_VOLUMES).collect();
+        if claims_with(Consistency::Changed).count() > MAX_STORED_VOLUMES {
+            warnings.push(format!("more volumes changed than are named: see 'skein backup inspect {id}'"));
         }
+
+        let run =
+            BackupRun { id, started, ended: clock::agreed(), result, problems, warnings, changed, tolerated };
+        Outcome { run, contents }
     }
 }
 
-/// Writes the history, unless the records have changed since `view`. A backup that starts takes the request.
-async fn write_history(backups: &Backups, epoch: Epoch, view: &View, history: History) -> bool {
-    let mut plan = TransactionBuilder::new().put(HISTORY_KEY, json!(history).to_string());
-    for key in [SETTINGS, HISTORY_KEY, REQUEST_KEY] {
-        plan = plan.expect_unchanged(key, view.get(key.as_bytes()));
-    }
-
-    if history.running.is_some() {
-        plan = plan.delete(REQUEST_KEY);
-    }
-
-    let store = &backups.cluster.store;
-    if let Ok(revision) = store.transact(plan.build(), Some(epoch)).await {
-        return store.view_at_least(revision).await.is_some();
-    }
-
-    tokio::time::sleep(timing::RETRY_PAUSE).await;
-    false
-}
-
-async fn record_finished_run(backups: &Backups, epoch: Epoch, run: BackupRun) {
-    match run.result {
-        BackupResult::Complete => info!(id = run.id, warnings = ?run.warnings, "backup complete"),
-        result => warn!(id = run.id, problems = ?run.problems, "backup {}", result.as_str()),
-    }
-
-    let has_abandoned = backups.has_abandoned.swap(false, Ordering::Relaxed);
-    loop {
-        let view = backups.cluster.store.view();
-        let history = History::from_view(&view);
-        if history.running.is_none()
-            || write_history(backups, epoch, &view, history.after_run(run.clone(), has_abandoned)).await
-        {
-            return;
-        }
-    }
-}
-
-fn finished_run(id: String, started: Timestamp, saved: Result<Manifest, String>) -> BackupRun {
-    let (result, problems, warnings) = match saved {
-        Ok(manifest) => (manifest.result(), manifest.contents.problems(), manifest.contents.warnings),
-        Err(why) => (BackupResult::Failed, vec![why], Vec::new()),
-    };
-    let [problems, warnings] = [problems, warnings].map(|mut lines| {
-        if let Some(more @ 1..) = lines.len().checked_sub(MAX_STORED_LINES) {
-            lines.truncate(MAX_STORED_LINES);
-            lines.push(format!("{more} more: see 'skein backup inspect {id}'"));
-        }
-        lines
-    });
-
-    BackupRun { id, started, ended: clock::agreed(), result, problems, warnings }
-}
-
-async fn run_backup(backups: &Backups, id: &str, started: Timestamp) -> BackupRun {
+/// Backs up these claims, or else the whole cluster.
+pub async fn run_backup(
+    backups: &Backups,
+    id: &str,
+    started: Timestamp,
+    claims: Option<&BTreeSet<String>>,
+) -> Outcome {
     let opened = async {
         backups.check_not_exposed().await?;
         let restic = backups.open_repository(&backups.linearizable_view().await?).await?;
@@ -148,18 +86,55 @@ async fn run_backup(backups: &Backups, id: &str, started: Timestamp) -> BackupRu
     };
     let restic = match opened.await {
         Ok(restic) => restic,
-        Err(error) => return finished_run(id.into(), started, Err(error.to_string())),
+        Err(error) => return Outcome::new(id.into(), started, Err(error.to_string())),
     };
-    let save_result = save(backups, &restic, id).await.map_err(|error| error.to_string());
+    let save_result = match claims {
+        Some(claims) => save_claims(backups, &restic, id, claims).await,
+        None => save(backups, &restic, id).await,
+    };
 
     // Also after a failure, whose leftovers may be what fills the repository.
     let retention_result = apply_retention(backups, &restic, id).await;
-    let mut run = finished_run(id.into(), started, save_result);
+    let mut outcome = Outcome::new(id.into(), started, save_result.map_err(|error| error.to_string()));
     if let Err(error) = retention_result {
-        run.warnings.push(format!("old backups were not removed: {error}"));
+        outcome.run.warnings.push(format!("old backups were not removed: {error}"));
     }
 
-    run
+    outcome
+}
+
+async fn save_claims(
+    backups: &Backups,
+    restic: &Restic,
+    id: &str,
+    claims: &BTreeSet<String>,
+) -> Result<Manifest, BackupError> {
+    let view = backups.linearizable_view().await?;
+    let revision = view.revision().0;
+    let selection = requests::narrow(super::select(&view).await?, &view, claims)?;
+    drop(view);
+
+    let mut contents = BackupContents {
+        id: id.into(),
+        cluster: backups.cluster.identity.cluster.clone(),
+        time: clock::agreed(),
+        volumes_only: true,
+        volumes: selection.volumes,
+        warnings: selection.warnings,
+        ..Default::default()
+    };
+    save_volumes(backups, revision, selection.groups, &mut contents).await;
+    if contents.volumes.iter().all(|volume| volume.copy.is_none()) {
+        return Err(BackupError::Remote(format!("{:.2000}", contents.problems().join(". "))));
+    }
+
+    let manifest = Manifest {
+        format: catalog::MANIFEST_FORMAT,
+        contents,
+        objects: selection.objects,
+        ..Default::default()
+    };
+    save_manifest(restic, manifest, 0).await
 }
 
 async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, BackupError> {
@@ -176,7 +151,6 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
 
     // Select the contents.
     let snapshot_view = view.clone();
-    let task_failed = |error: tokio::task::JoinError| BackupError::Invalid(error.to_string());
     let planned =
         clock::blocking(move || (selection::select(&snapshot_view), blobs_by_image(&snapshot_view))).await;
     let (selection::Selection { volumes, objects, groups, left_out, warnings }, images) =
@@ -210,14 +184,12 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
     save_volumes(backups, revision, groups, &mut manifest.contents).await;
 
     let mut missing_blobs = images.values().flatten().copied().collect();
-    let mut bytes = state.bytes + save_blobs(backups, revision, &mut missing_blobs, &mut manifest).await;
+    let bytes = state.bytes + save_blobs(backups, revision, &mut missing_blobs, &mut manifest).await;
 
     // Take over from the previous backup what could not be saved.
     if !missing_blobs.is_empty() || manifest.result() == BackupResult::Partial {
         let snapshots = restic.snapshots().await?;
-        if let Some(previous) =
-            catalog::backups(&snapshots).into_iter().rfind(|snapshot| snapshot.tag("cluster") == cluster)
-        {
+        for previous in catalog::predecessors(&snapshots, &manifest.contents) {
             manifest.inherit_missing(
                 &super::read_manifest(restic, previous).await?,
                 &snapshots,
@@ -236,10 +208,18 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
         }
     }
 
-    bytes +=
-        contents.volumes.iter().filter_map(|volume| volume.copy.as_ref()).map(|copy| copy.bytes).sum::<u64>();
+    save_manifest(restic, manifest, bytes).await
+}
 
-    // The manifest is saved last, because it is what makes the snapshots a backup.
+/// The last step, which makes the snapshots a backup. `other_bytes` is the size of all but the volumes.
+async fn save_manifest(
+    restic: &Restic,
+    manifest: Manifest,
+    other_bytes: u64,
+) -> Result<Manifest, BackupError> {
+    let copies = manifest.contents.volumes.iter().filter_map(|volume| volume.copy.as_ref());
+    let bytes = other_bytes + copies.map(|copy| copy.bytes).sum::<u64>();
+
     let text = std::iter::once(json!(manifest).to_string().into_bytes());
     restic.save_file(catalog::MANIFEST_KIND, text, &manifest.tags(bytes)).await?;
     Ok(manifest)
@@ -368,14 +348,15 @@ async fn save_blobs(
     bytes
 }
 
-/// Removes the backups beyond the number to keep, and what unfinished ones left.
+/// Removes the expired backups, and what unfinished ones left.
 async fn apply_retention(backups: &Backups, restic: &Restic, current: &str) -> Result<(), BackupError> {
     let snapshots = restic.snapshots_for_removal().await?;
     let view = backups.linearizable_view().await?;
     let Some(in_use) = super::snapshots_in_use(&view) else { return Ok(()) };
 
     let cluster = backups.cluster.identity.cluster.as_str();
-    let keep = Settings::from_view(&view)?.schedule.keep;
+    let settings = Settings::from_view(&view)?;
+    let keep = Keep { last: settings.schedule.keep, calendar: settings.retention };
     let may_prune = History::from_view(&view).may_prune(clock::agreed().as_second())
         && !backups.has_abandoned.load(Ordering::Relaxed);
     drop(view);

@@ -1,10 +1,15 @@
 //! The backup settings and the record of past runs in the store, and the decisions that follow from them: when a
 //! backup is due, and what needs attention.
 
+use std::collections::BTreeSet;
+
 use agent_cluster::keyring::Secrets;
 use agent_cluster::store;
 use agent_members::recovery::backup::Schedule;
-use api::skein_v1::{BackupCredentials, BackupHealth, BackupRepository, BackupResult, BackupRun};
+use api::skein_v1::{
+    BackupContents, BackupCredentials, BackupHealth, BackupPolicy, BackupPolicyChange, BackupRepository,
+    BackupResult, BackupRetention, BackupRun, CheckSchedule, Consistency, ScheduleChange, parse_max_pause,
+};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
@@ -26,6 +31,11 @@ const RETRY_S: i64 = 600;
 const GRACE_S: i64 = 600;
 /// How long a restic is presumed to write after contact with its node was lost. restic allows the same for a lock.
 const ABANDONED_S: i64 = 1_800;
+/// How many volumes a list in the store names.
+pub const MAX_STORED_VOLUMES: usize = 200;
+const MAX_KEPT_PERIODS: u32 = 1_000;
+/// restic's limit.
+const MAX_CHECK_SUBSETS: u32 = 256;
 
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -38,6 +48,38 @@ pub struct Settings {
     pub not_before: i64,
     /// Base64 of the credentials, encrypted like a Secret.
     pub sealed: String,
+    /// How long a backup may pause the pods of a claim that has no annotation. `None` for not at all.
+    #[serde(default)]
+    pub max_pause_ms: Option<u64>,
+    #[serde(default)]
+    pub retention: BackupRetention,
+    #[serde(default)]
+    pub checks: CheckSchedule,
+}
+
+impl Default for Settings {
+    fn default() -> Settings {
+        Settings {
+            location: String::new(),
+            node: None,
+            schedule: DEFAULT_SCHEDULE,
+            not_before: 0,
+            sealed: String::new(),
+            max_pause_ms: None,
+            retention: BackupRetention::default(),
+            checks: CheckSchedule::default(),
+        }
+    }
+}
+
+/// What a backup holds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Scope {
+    #[default]
+    Cluster,
+    /// Selected volumes, and nothing else.
+    Volumes,
 }
 
 /// The running and the last backup.
@@ -45,6 +87,11 @@ pub struct Settings {
 #[serde(default, rename_all = "camelCase")]
 pub struct History {
     pub running: Option<(String, Timestamp)>,
+    pub running_scope: Scope,
+    pub last_volume_backup: Option<BackupRun>,
+    /// The PersistentVolumes whose latest copy is [`Consistency::Changed`].
+    pub changed: BTreeSet<String>,
+    /// The last backup of the whole cluster.
     pub last: Option<BackupRun>,
     pub last_success: Option<Timestamp>,
     /// When a node or the leader was last lost during a backup.
@@ -104,12 +151,48 @@ impl Settings {
         Ok(BackupRepository { location: self.location.clone(), credentials: from_json(&plaintext)? })
     }
 
+    pub fn policy(&self) -> BackupPolicy {
+        BackupPolicy { max_pause_ms: self.max_pause_ms, retention: self.retention, checks: self.checks }
+    }
+
+    pub fn with_policy(mut self, change: &BackupPolicyChange) -> Result<Settings, String> {
+        if let Some(text) = &change.max_pause {
+            self.max_pause_ms = parse_max_pause(text)?.map(|pause| pause.as_millis() as u64);
+        }
+
+        let BackupRetention { daily, weekly, monthly } = &mut self.retention;
+        for (name, count, requested) in [
+            ("daily", daily, change.keep_daily),
+            ("weekly", weekly, change.keep_weekly),
+            ("monthly", monthly, change.keep_monthly),
+        ] {
+            *count = requested.unwrap_or(*count);
+            if *count > MAX_KEPT_PERIODS {
+                return Err(format!(
+                    "cannot keep {count} {name} backups: use a number from 0 to {MAX_KEPT_PERIODS}"
+                ));
+            }
+        }
+
+        if change.check_every.is_some() {
+            let interval = ScheduleChange { every: change.check_every.clone(), keep: None };
+            self.checks.every_s = DEFAULT_SCHEDULE.with_change(&interval)?.every_s;
+        }
+
+        self.checks.subsets = change.check_subsets.unwrap_or(self.checks.subsets);
+        if !(1..=MAX_CHECK_SUBSETS).contains(&self.checks.subsets) {
+            return Err(format!("--check-subsets must be a number from 1 to {MAX_CHECK_SUBSETS}"));
+        }
+
+        Ok(self)
+    }
+
     fn every_s(&self) -> Option<i64> {
         Some(self.schedule.every_s.min(u32::MAX.into()) as i64).filter(|seconds| *seconds > 0)
     }
 
     /// It is at most one interval ahead, unless a wrong clock has written it.
-    fn not_before(&self, now: i64) -> i64 {
+    pub(super) fn not_before(&self, now: i64) -> i64 {
         let latest = now + self.every_s().unwrap_or(0) + GRACE_S;
         if self.not_before > latest { 0 } else { self.not_before }
     }
@@ -158,7 +241,13 @@ impl Settings {
         }
 
         let last_result = history.last.as_ref().map(|last| last.result);
-        BackupHealth { last_success: history.last_success, last_result, overdue, notes }
+        BackupHealth {
+            last_success: history.last_success,
+            last_result,
+            overdue,
+            notes,
+            ..BackupHealth::default()
+        }
     }
 }
 
@@ -173,35 +262,62 @@ impl History {
         self.abandoned.is_none_or(|at| (now - at.as_second()).abs() >= ABANDONED_S)
     }
 
+    /// Updates `changed` from a backup that was saved.
+    pub fn note_consistency(&mut self, contents: &BackupContents) {
+        if !contents.volumes_only {
+            self.changed.retain(|name| contents.volumes.iter().any(|volume| volume.name == *name));
+        }
+
+        for volume in contents.volumes.iter().filter(|volume| volume.problem.is_none()) {
+            let Some(consistency) = volume.copy.as_ref().and_then(|copy| copy.consistency) else { continue };
+
+            if consistency != Consistency::Changed {
+                self.changed.remove(&volume.name);
+            } else if self.changed.len() < MAX_STORED_VOLUMES {
+                self.changed.insert(volume.name.clone());
+            }
+        }
+    }
+
     /// The history after the running backup has ended.
     pub fn after_run(&self, run: BackupRun, has_abandoned: bool) -> History {
         let abandoned = has_abandoned.then_some(run.ended).or(self.abandoned);
+        let idle = History { running: None, running_scope: Scope::default(), abandoned, ..self.clone() };
+        if self.running_scope == Scope::Volumes {
+            return History { last_volume_backup: Some(run), ..idle };
+        }
+
         let success = (run.result != BackupResult::Failed).then_some(run.started);
         let is_partial = |run: &BackupRun| run.result == BackupResult::Partial;
         let needs_retry = is_partial(&run) && !self.last.as_ref().is_some_and(is_partial);
-        History {
-            running: None,
-            last_success: success.or(self.last_success),
-            last: Some(run),
-            abandoned,
-            needs_retry,
-        }
+        History { last_success: success.or(self.last_success), last: Some(run), needs_retry, ..idle }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use api::skein_v1::{BackupVolume, VolumeCopy};
+
     use super::*;
 
     fn settings(every_s: u64) -> Settings {
         let schedule = Schedule { every_s, keep: 1 };
-        Settings { location: "/b".into(), node: None, schedule, not_before: 1_000, sealed: String::new() }
+        Settings { location: "/b".into(), schedule, not_before: 1_000, ..Settings::default() }
     }
 
     fn run(history: &History, started: i64, result: BackupResult) -> History {
         let [started, ended] = [started, started + 50].map(|at| Timestamp::from_second(at).unwrap());
         history.after_run(
-            BackupRun { id: "x".into(), started, ended, result, problems: vec![], warnings: vec![] },
+            BackupRun {
+                id: "x".into(),
+                started,
+                ended,
+                result,
+                problems: vec![],
+                warnings: vec![],
+                changed: vec![],
+                tolerated: vec![],
+            },
             result == BackupResult::Partial,
         )
     }
@@ -282,5 +398,42 @@ mod tests {
         assert!(
             !is_valid("backup", "p", "") && !is_valid("sftp:host:/b", "p", "") && !is_valid("/a\nb", "p", "")
         );
+    }
+
+    #[test]
+    fn volume_backup_does_not_affect_the_schedule() {
+        let hourly = settings(3_600);
+        let failed = run(&History::default(), 1_000, BackupResult::Failed);
+        let later =
+            run(&History { running_scope: Scope::Volumes, ..failed.clone() }, 5_000, BackupResult::Complete);
+
+        assert_eq!(hourly.health(&later, 5_100), hourly.health(&failed, 5_100));
+        assert!(hourly.is_due(&later, 5_100) && later.last_volume_backup.is_some());
+    }
+
+    #[test]
+    fn changed_volume_is_listed_until_it_is_consistent_or_gone() {
+        let mut history = History::default();
+        let mut back_up = |volumes_only, name: &str, consistency| {
+            let copy = Some(VolumeCopy { consistency, ..VolumeCopy::default() });
+            let volumes = vec![BackupVolume { name: name.into(), copy, ..BackupVolume::default() }];
+            history.note_consistency(&BackupContents { volumes_only, volumes, ..BackupContents::default() });
+            String::from_iter(history.changed.clone())
+        };
+
+        assert_eq!(back_up(false, "a", Some(Consistency::Changed)), "a");
+        assert_eq!(back_up(true, "b", Some(Consistency::Changed)), "ab");
+        assert_eq!(back_up(false, "a", None), "a");
+        assert_eq!(back_up(true, "a", Some(Consistency::Instant)), "");
+    }
+
+    #[test]
+    fn settings_of_earlier_releases_turn_nothing_on() {
+        let stored =
+            serde_json::json!({"location": "/b", "schedule": DEFAULT_SCHEDULE, "notBefore": 1, "sealed": ""});
+        let policy = serde_json::from_value::<Settings>(stored).unwrap().policy();
+
+        assert_eq!((policy.max_pause_ms, policy.checks.every_s), (None, 0));
+        assert_eq!(policy.retention, BackupRetention { daily: 0, weekly: 0, monthly: 0 });
     }
 }

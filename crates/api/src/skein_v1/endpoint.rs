@@ -144,6 +144,8 @@ endpoints! {
     DisableBackups = DELETE ["backup-settings"];
     ListBackups = GET ["backup-sets"];
     CreateBackup = POST ["backup-sets"];
+    BackUpVolumes = POST ["volume-backups"];
+    CheckBackups = POST ["backup-checks"];
     InspectBackup(id) = GET ["backup-sets", id];
     RemoveBackup(id) = DELETE ["backup-sets", id];
     SearchBackups = POST ["backup-search"];

@@ -44,12 +44,7 @@ fn each_part_of_the_cluster_has_an_entry() {
         store: StoreSize { count: 1, bytes: 80, bytes_allowed: 100 },
         keyring_failure: Some("locked".into()),
         is_eviction_paused: true,
-        backups: Some(BackupHealth {
-            last_success: None,
-            last_result: Some(BackupResult::Failed),
-            overdue: false,
-            notes: Vec::new(),
-        }),
+        backups: Some(BackupHealth { last_result: Some(BackupResult::Failed), ..BackupHealth::default() }),
         images: ImageHealth { lost: vec!["web:1".into()], ..ImageHealth::default() },
         credentials: vec![ExpiringCredential { id: "a1".into(), expired: false, note: "note".into() }],
         ..ClusterFacts::default()

@@ -366,6 +366,10 @@ impl Source for Cluster {
         (self.facts)()
     }
 
+    fn changed_during_backup(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     fn failing_receivers(&self) -> Vec<(String, DeliveryFailure)> {
         assert!(self.may_read_cluster, "the receivers were read");
         Vec::new()

@@ -20,6 +20,14 @@ pub async fn create(backups: &Backups) -> Reply {
     http::reply(202, &json!({"id": backups.request().await?}))
 }
 
+pub async fn back_up_volumes(backups: &Backups, request: Request<Incoming>) -> Reply {
+    http::reply(202, &backups.request_volumes(read_json(request).await?).await?)
+}
+
+pub async fn check(backups: &Backups, request: Request<Incoming>) -> Reply {
+    http::reply(202, &backups.request_check(read_json(request).await?).await?)
+}
+
 pub async fn remove(backups: &Backups, id: &str) -> Reply {
     backups.remove(id).await?;
     http::reply(200, &json!({"id": id}))

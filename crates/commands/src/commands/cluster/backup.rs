@@ -2,25 +2,27 @@
 //!
 //! The agents run restic. These commands only pass on the credentials, wait and print.
 
+mod report;
 mod repository;
 pub mod volumes;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
+use api::containers::names;
 use api::skein_v1::{
-    BackupChange, BackupContents, BackupResult, BackupRun, BackupStatus, BackupSummary, ClusterRestore,
-    Endpoint,
+    BackupChange, BackupPolicyChange, BackupQueued, BackupResult, BackupStatus, BackupSummary, CheckRequest,
+    CheckResult, ClusterRestore, Endpoint, VolumeBackup,
 };
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use portable::clock;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::recovery;
 use crate::client::{self, Client, ClientError};
 use crate::commands::{CommandError, Output};
 use crate::output;
+use report::{print_contents, print_lines, print_list, print_settings, print_status};
 use repository::Repository;
 
 /// Why a node leaves the cluster.
@@ -51,10 +53,55 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 const UNAVAILABLE_TIMEOUT_MS: u64 = 60_000;
 /// The exit code for a partial backup, as restic has it.
 const EXIT_PARTIAL: u8 = 3;
+/// The exit code of a check that has found damage.
+const EXIT_DAMAGED: u8 = 3;
+
+#[derive(Debug, Args)]
+pub struct Policy {
+    /// Also keep the last backup of this many days (UTC) [default at first: 0].
+    #[arg(long, value_name = "COUNT")]
+    keep_daily: Option<u32>,
+    /// Also keep the last backup of this many weeks [default at first: 0].
+    #[arg(long, value_name = "COUNT")]
+    keep_weekly: Option<u32>,
+    /// Also keep the last backup of this many months [default at first: 0].
+    #[arg(long, value_name = "COUNT")]
+    keep_monthly: Option<u32>,
+    /// Pause pods for at most this long, 1s to 1m, to copy their volumes from one instant, or "off" [default at first: off].
+    #[arg(long, value_name = "DURATION")]
+    max_pause: Option<String>,
+    /// Interval between checks of the repository, or "off" [default at first: 7d].
+    #[arg(long, value_name = "INTERVAL")]
+    check_every: Option<String>,
+    /// Number of checks that together download all data, 1 to 256 [default at first: 12].
+    #[arg(long, value_name = "COUNT")]
+    check_subsets: Option<u32>,
+}
+
+impl Policy {
+    /// Fails if the agent would ignore it.
+    async fn into_change(self, client: &Client) -> Result<BackupPolicyChange, CommandError> {
+        let Policy { keep_daily, keep_weekly, keep_monthly, max_pause, check_every, check_subsets } = self;
+        let change = BackupPolicyChange {
+            max_pause,
+            keep_daily,
+            keep_weekly,
+            keep_monthly,
+            check_every,
+            check_subsets,
+        };
+
+        if change != BackupPolicyChange::default() {
+            let status: BackupStatus = client.fetch(&Endpoint::BackupStatus.path()).await?;
+            status.policy.ok_or(CommandError::OlderAgent)?;
+        }
+        Ok(change)
+    }
+}
 
 #[derive(Debug, Subcommand)]
 pub enum Backup {
-    /// Set the repository, the schedule or the number of backups to keep. A missing repository is created.
+    /// Set the repository, the schedule, the retention, pauses or checks. A missing repository is created.
     Configure {
         #[command(flatten)]
         repository: Repository,
@@ -67,6 +114,8 @@ pub enum Backup {
         /// Number of backups to keep, 1 to 1000 [default at first: 7].
         #[arg(long, value_name = "COUNT")]
         keep: Option<u64>,
+        #[command(flatten)]
+        policy: Policy,
     },
     /// Stop making backups, and forget the repository and its credentials. The backups in it are kept.
     Disable,
@@ -78,6 +127,21 @@ pub enum Backup {
     /// Make a backup now. Exits with 3 if it lacks some volumes or images.
     Create {
         /// Print the backup's ID without waiting for it.
+        #[arg(short, long)]
+        detach: bool,
+        /// Back up only this volume, and those that must be saved with it. Can be repeated.
+        #[arg(long = "volume", value_name = "NAME")]
+        volumes: Vec<String>,
+        /// Namespace of the volumes.
+        #[arg(short = 'n', long, default_value = "default", requires = "volumes")]
+        namespace: String,
+    },
+    /// Check the repository's structure and the next subset of its data. Exits with 3 if it is damaged.
+    Check {
+        /// Download and check all data.
+        #[arg(long)]
+        all: bool,
+        /// Print the check's ID without waiting for it.
         #[arg(short, long)]
         detach: bool,
     },
@@ -118,8 +182,9 @@ pub enum Backup {
 impl Backup {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
         match self {
-            Backup::Configure { repository, node, every, keep } => {
-                let change = BackupChange { repository: repository.read()?, node, every, keep };
+            Backup::Configure { repository, node, every, keep, policy } => {
+                let policy = policy.into_change(client).await?;
+                let change = BackupChange { repository: repository.read()?, node, every, keep, policy };
                 let status: BackupStatus = client.put(&Endpoint::ConfigureBackups.path(), &change).await?;
                 for warning in status.warnings.iter() {
                     output::warn(warning);
@@ -139,7 +204,21 @@ impl Backup {
             Backup::Status { output } => {
                 print_in_format(&client.fetch(&Endpoint::BackupStatus.path()).await?, &output, print_status)
             }
-            Backup::Create { detach } => return create(client, detach).await,
+            Backup::Create { detach, volumes, namespace } => {
+                let id = request_backup(client, namespace, &volumes).await?;
+                if !detach {
+                    return await_backup(client, &id).await;
+                }
+                println!("{id}");
+            }
+            Backup::Check { all, detach } => {
+                let response = client.post(&Endpoint::CheckBackups.path(), &CheckRequest { all }).await;
+                let BackupQueued { id, .. } = response.map_err(explain_unknown_route)?;
+                if !detach {
+                    return await_check(client, &id).await;
+                }
+                println!("{id}");
+            }
             Backup::Ls { repository, output } => {
                 let backups: Vec<BackupSummary> = match repository.read()? {
                     Some(repository) => client.post(&Endpoint::SearchBackups.path(), &repository).await?,
@@ -187,92 +266,6 @@ fn format_size(bytes: u64) -> String {
     api::tables::bytes(i64::try_from(bytes).unwrap_or(i64::MAX))
 }
 
-fn print_lines(label: &str, lines: &[String]) {
-    for line in lines {
-        println!("{label:<12}{}", output::one_line(line));
-    }
-}
-
-fn print_settings(status: &BackupStatus) {
-    let Some(repository) = &status.repository else {
-        return println!("Backups are not configured: run 'skein backup configure'.");
-    };
-
-    println!(
-        "Repository: {repository}{}",
-        status.node.as_ref().map_or(String::new(), |node| format!(" on {node}"))
-    );
-
-    let every =
-        recovery::format_interval(status.every_s).map_or("off".into(), |every| format!("every {every}"));
-    println!("Schedule:   {every}; the last {} are kept", status.keep);
-}
-
-fn print_status(status: &BackupStatus) {
-    print_settings(status);
-    print_lines("Running:", status.running.as_slice());
-    print_lines("Queued:", status.queued.as_slice());
-
-    if let Some(BackupRun { id, started, ended, result, problems, warnings }) = &status.last {
-        let duration = api::duration::human(ended.as_second() - started.as_second());
-        println!("Last:       {id}, {} after {duration}", result.as_str());
-        print_lines("Problem:", problems);
-        print_lines("Warning:", warnings);
-    }
-
-    if let Some(time) = status.health.last_success {
-        println!("Succeeded:  {time:.0}");
-    }
-    if status.health.overdue {
-        println!("Problem:    a backup is overdue");
-    }
-
-    for (claim, node) in &status.restoring {
-        println!("Restoring:  volume {claim} on {node}, once that node has joined and is ready");
-    }
-}
-
-fn print_list(backups: &[BackupSummary]) {
-    let row = |BackupSummary { id, cluster, time, result, bytes }: &BackupSummary| {
-        vec![
-            id.clone(),
-            format!("{time:.0}"),
-            result.as_str().into(),
-            format_size(*bytes),
-            format!("{cluster:.8}"),
-        ]
-    };
-    let headers = ["ID", "FINISHED", "RESULT", "SIZE", "CLUSTER"].map(String::from);
-    output::print(&output::layout(&headers, &backups.iter().map(row).collect::<Vec<_>>()));
-}
-
-fn print_contents(contents: &BackupContents) {
-    println!(
-        "Backup:     {}\nCluster:    {}\nState of:   {:.0}",
-        contents.id, contents.cluster, contents.time
-    );
-    print_lines("Image:", &contents.images);
-    print_lines("Left out:", &contents.left_out);
-    print_lines("Problem:", &contents.problems());
-    print_lines("Warning:", &contents.warnings);
-
-    let rows = contents.volumes.iter().map(|volume| {
-        let copy = volume.copy.as_ref();
-        let copy = copy.map(|copy| {
-            [format!("{:.0}", copy.time), format_size(copy.bytes), format!("{:.8}", copy.snapshot)]
-        });
-
-        [
-            vec![volume.claim.clone(), volume.node.clone()],
-            copy.unwrap_or(["<none>"; 3].map(String::from)).into(),
-        ]
-        .concat()
-    });
-
-    let headers = ["VOLUME", "NODE", "SAVED", "SIZE", "SNAPSHOT"].map(String::from);
-    output::print(&format!("\n{}", output::layout(&headers, &rows.collect::<Vec<_>>())));
-}
-
 /// Polls the status until `is_done`, also through a change of the leader.
 async fn wait_for(
     client: &Client,
@@ -295,19 +288,54 @@ async fn wait_for(
     }
 }
 
-async fn create(client: &Client, detach: bool) -> Result<ExitCode, CommandError> {
-    let response: Value = client.post(&Endpoint::CreateBackup.path(), &()).await?;
-    let id = response["id"].as_str().unwrap_or("");
+fn explain_unknown_route(error: ClientError) -> CommandError {
+    if error.code() == Some(404) { CommandError::OlderAgent } else { error.into() }
+}
 
-    if detach {
-        println!("{id}");
-        return Ok(ExitCode::SUCCESS);
+/// Returns the backup's ID.
+async fn request_backup(
+    client: &Client,
+    namespace: String,
+    volumes: &[String],
+) -> Result<String, CommandError> {
+    let BackupQueued { id, added } = if volumes.is_empty() {
+        client.post(&Endpoint::CreateBackup.path(), &()).await?
+    } else {
+        let claims = volumes.iter().map(|name| names::of_object(name).map_err(CommandError::Failed));
+        let request = VolumeBackup { namespace, claims: claims.collect::<Result<_, _>>()? };
+        client.post(&Endpoint::BackUpVolumes.path(), &request).await.map_err(explain_unknown_route)?
+    };
+
+    if !added.is_empty() {
+        eprintln!("Also saving these volumes of the same pods: {}.", output::one_line(&added.join(", ")));
+    }
+    Ok(id)
+}
+
+async fn await_check(client: &Client, id: &str) -> Result<ExitCode, CommandError> {
+    eprintln!("Waiting for check {id}. It continues if you stop this command.");
+    let status = wait_for(client, |status| status.check.pending.as_deref() != Some(id)).await?;
+    let Some(check) = status.check.last.as_ref().filter(|check| check.id == id) else {
+        return Err(CommandError::Failed(format!(
+            "the result of check {id} is unknown: see 'skein backup status'"
+        )));
+    };
+
+    if check.result == CheckResult::Failed {
+        return Err(CommandError::Failed(report::check_failure(check)));
     }
 
+    report::print_checks(&status.check);
+    Ok(if status.check.damage.is_some() { EXIT_DAMAGED.into() } else { ExitCode::SUCCESS })
+}
+
+async fn await_backup(client: &Client, id: &str) -> Result<ExitCode, CommandError> {
     eprintln!("Waiting for backup {id}. It continues if you stop this command.");
-    let has_ended =
-        |status: &BackupStatus| ![&status.queued, &status.running].contains(&&Some(id.to_string()));
-    let Some(run) = wait_for(client, has_ended).await?.last.filter(|run| run.id == id) else {
+    let has_ended = |status: &BackupStatus| {
+        ![&status.queued, &status.queued_volume_backup, &status.running].contains(&&Some(id.to_string()))
+    };
+    let BackupStatus { last, last_volume_backup, .. } = wait_for(client, has_ended).await?;
+    let Some(run) = last.into_iter().chain(last_volume_backup).find(|run| run.id == id) else {
         return Err(CommandError::Failed(format!(
             "the result of backup {id} is unknown: see 'skein backup ls'"
         )));
@@ -326,6 +354,8 @@ async fn create(client: &Client, detach: bool) -> Result<ExitCode, CommandError>
 
     println!("Backup {id} is {}.", run.result.as_str());
     print_lines("Problem:", &run.problems);
+    report::print_consistency(&run.changed, &run.tolerated);
+
     Ok(if run.result == BackupResult::Partial { EXIT_PARTIAL.into() } else { ExitCode::SUCCESS })
 }
 

@@ -11,7 +11,7 @@ use crate::output;
 
 const MAX_PROBLEMS: usize = 10;
 /// The causes that are also in the status, which needs neither a quorum nor the right to list pods.
-const NOTED_REASONS: [&str; 17] = [
+const NOTED_REASONS: [&str; 19] = [
     "NoQuorum",
     "VotersMissing",
     "KeyringUnavailable",
@@ -19,6 +19,8 @@ const NOTED_REASONS: [&str; 17] = [
     "BackupFailed",
     "BackupOverdue",
     "BackupPartial",
+    "BackupRepositoryDamaged",
+    "BackupCheckFailed",
     "ImagesLost",
     "ImagesUnavailable",
     "ImagesUnderReplicated",

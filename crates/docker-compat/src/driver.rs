@@ -124,7 +124,10 @@ impl Driver {
         if tmpfs::options_of(claim).is_some() {
             return Err(format!("volume {name} exists and is a tmpfs: use another name"));
         }
-        if Driver::of(claim, volume) != Driver::Replicated {
+
+        // A restored volume of this class is local until two nodes can hold it.
+        let has_replicated_class = Driver::of(claim, &Value::Null) == Driver::Replicated;
+        if Driver::of(claim, volume) != Driver::Replicated && !has_replicated_class {
             return Err(format!(
                 "volume {name} exists and is not replicated: convert it with 'skein volume convert {name} --class replicated --size {size}'"
             ));

@@ -37,6 +37,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tracing::warn;
 
+use control::features;
 use control::health::{self, Health};
 use control::ingresses::GATEWAY_PORTS;
 
@@ -70,12 +71,13 @@ pub struct StatusSources {
     pub lifecycle: Lifecycle,
 }
 
-/// The reasons why this node cannot take new pods.
+/// What this node has found wrong with itself.
 struct Problems {
     /// Disk space is low.
     disk_shortage: Option<String>,
     /// The packet rules cannot be changed.
     rules_failure: Option<String>,
+    is_store_disk_low: bool,
     has_disk_hung: bool,
 }
 
@@ -96,14 +98,16 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
     let mut broken_paths = sources.paths.broken_paths.clone();
     let mut clock_suspicion = cluster.clock_suspicion.subscribe();
     let node_key = keys::object(Node::KIND, "", cluster.name());
-    let mut changes = cluster.store.subscribe().key(node_key).key(roster::key(cluster.name()));
+    let mut changes = cluster.store.subscribe().key(node_key).key(roster::key(cluster.name())).membership();
     loop {
         let view = changes.view();
         let is_member = !sources.lifecycle.is_removed();
+        let reports_store_disk = view.version() >= features::DISK_CONDITIONS;
         let problems = Problems {
             disk_shortage: shortage.borrow().clone(),
             rules_failure: rules_failure.borrow().clone(),
-            has_disk_hung: *has_disk_hung.borrow(),
+            is_store_disk_low: reports_store_disk && *is_store_disk_low.borrow(),
+            has_disk_hung: reports_store_disk && *has_disk_hung.borrow(),
         };
         if is_member && let Some(transaction) = status_update(&sources, &view, &problems) {
             match cluster.store.transact(transaction.build(), None).await {
@@ -183,7 +187,7 @@ fn with_current_status(sources: &StatusSources, node: &Object, problems: &Proble
         problems.disk_shortage.as_deref(),
     );
     set_disk_taint(&mut updated_node);
-    set_store_disk_condition(&mut updated_node, *sources.is_store_disk_low.borrow());
+    set_store_disk_condition(&mut updated_node, problems.is_store_disk_low);
     set_disk_hang_condition(&mut updated_node, problems.has_disk_hung);
     set_network_conditions(
         &mut updated_node,

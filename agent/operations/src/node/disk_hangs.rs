@@ -1,18 +1,21 @@
 //! Reports a store disk that hangs for most of the time. As long as it completes a write now and then, the leader does not
 //! find the node unfit.
 
+use std::io::{self, Write};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use agent_cluster::clock;
 use agent_cluster::cluster::Cluster;
+use agent_cluster::identity::stores::Stores;
 use agent_cluster::store::Store;
 use agent_cluster::store::own_disk::OwnDiskFault;
 use tokio::sync::watch;
 
 /// The first write after a hang is presumed to hang too, until it has ended.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(2);
-/// An idle disk proves nothing, but the write that ends the report tests it.
+/// The time without a hang after which the disk is tested.
 const RECOVERY_TIME: Duration = Duration::from_secs(20);
 
 /// Publishes whether the disk has hung lately, until the process ends.
@@ -24,7 +27,7 @@ pub fn watch(cluster: Arc<Cluster>) -> watch::Receiver<bool> {
             until_hang(&cluster.store).await;
             sender.send_replace(true);
 
-            while tokio::time::timeout(RECOVERY_TIME, until_hang(&cluster.store)).await.is_ok() {}
+            until_recovery(&cluster).await;
             sender.send_replace(false);
         }
     });
@@ -41,4 +44,30 @@ async fn until_hang(store: &Store) {
             return;
         }
     }
+}
+
+async fn until_recovery(cluster: &Cluster) {
+    loop {
+        let is_quiet = tokio::time::timeout(RECOVERY_TIME, until_hang(&cluster.store)).await.is_err();
+        if is_quiet && responds_in_time(cluster).await {
+            return;
+        }
+    }
+}
+
+/// An idle disk proves nothing. Without this test, the write that ends the report would hang and begin the next one.
+async fn responds_in_time(cluster: &Cluster) -> bool {
+    let directory = Stores::in_data_dir(&cluster.config.data).log_dir();
+    let started = clock::monotonic();
+
+    // A prompt error, as from a full disk, is no hang.
+    let _ = clock::blocking(move || sync_temporary_file(&directory)).await;
+
+    started.elapsed() < CONFIRMATION_DELAY
+}
+
+fn sync_temporary_file(directory: &Path) -> io::Result<()> {
+    let mut file = tempfile::tempfile_in(directory)?;
+    file.write_all(&[1])?;
+    file.sync_data()
 }

@@ -5,7 +5,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::support::cases::{cases, run_in_order};
-use crate::support::disks::{STORE_DIRECTORY, free_store_disk, with_small_disks};
+use crate::support::disks::{
+    STORE_DIRECTORY, cluster_with_delayable_syncs, delay_syncs, free_store_disk, with_small_disks,
+};
 use crate::support::gateway;
 use crate::support::ingress::{deploy_web, ingress, web_tls_spec, write_certificate};
 use crate::support::services::apply_service;
@@ -146,8 +148,11 @@ fn pool_outside_the_subnet_is_in_every_view(world: &World) {
     );
 
     sh(world, 0, "skein delete service/web ingress/web httproute/shop gateway/edge");
-    world
-        .until("the Ingress address is released", || try_sh(world, 0, "skein delete addresspool old").0 == 0);
+
+    // The proxy's Service keeps its address without any route.
+    let (namespace, name) = api::ingress::SERVICE;
+    expect_exit(world, 0, "skein delete addresspool old", 1, name);
+    sh(world, 0, &format!("skein delete -n {namespace} service {name} && skein delete addresspool old"));
 }
 
 fn hung_job_blocks_its_cron_job(world: &World) {
@@ -155,4 +160,31 @@ fn hung_job_blocks_its_cron_job(world: &World) {
     expect_exit(world, 0, "skein why cronjob/dump", EXIT_FAULT, "skein delete job dump-");
 
     sh(world, 0, "skein delete cronjob dump");
+}
+
+#[test]
+fn hanging_disk_of_an_idle_node_is_reported_until_it_recovers() {
+    /// Longer than the pending syncs and the node's recovery time.
+    const IDLE_TIME: Duration = Duration::from_secs(100);
+
+    let world = &cluster_with_delayable_syncs("hanging-disk");
+    world.until("there is a leader", || world.leader(0).is_some());
+    let leader = world.leader(0).unwrap();
+    let victim = (leader + 1) % 3;
+
+    let is_reported = || {
+        let node = world.get(leader, "node", world.host(victim).name());
+        let mut conditions = node["status"]["conditions"].as_array().unwrap().iter();
+        conditions.any(|condition| condition["type"] == "StoreDiskHangs" && condition["status"] == "True")
+    };
+
+    delay_syncs(world, victim, 18_000);
+    sh(world, leader, "skein create configmap written");
+    world.until("the hang is reported", is_reported);
+
+    let withdrawal = testbed::clock::poll(IDLE_TIME, POLL_INTERVAL, || (!is_reported()).then_some(()));
+    assert!(withdrawal.is_none(), "the report has ended although the disk still hangs");
+
+    delay_syncs(world, victim, 0);
+    world.until("the report ends", || !is_reported());
 }

@@ -4,30 +4,12 @@ use std::fs;
 
 use testbed::KillMode;
 
+use crate::support::disks::{cluster_with_delayable_syncs, delay_syncs};
 use crate::support::images::image_with;
 use crate::support::registry_client::Client;
 use crate::support::shell::sh;
 use crate::support::workloads::{first_beat_elsewhere, heartbeat_workload, last_beat};
 use crate::support::world::World;
-
-/// Three nodes whose syncs can be delayed.
-fn cluster_with_delayable_syncs(name: &str) -> World {
-    let world = World::without_agents(3, name);
-
-    for (index, host) in world.testbed.hosts().iter().enumerate() {
-        let agent = format!("skein agent --cgroup-parent {}", host.cgroup_parent());
-        let command = format!("/usr/local/bin/testbed delay-syncs /srv/sync-ms {agent}");
-        host.start_program_as_agent(command.split(' ').map(String::from).collect(), false).unwrap();
-        world.wait_for_unjoined_agent(index);
-    }
-
-    world.form_cluster();
-    world
-}
-
-fn delay_syncs(world: &World, index: usize, milliseconds: u64) {
-    fs::write(world.host(index).srv_path().join("sync-ms"), milliseconds.to_string()).unwrap();
-}
 
 fn until_leader(world: &World, seen_by: usize, former_leader: Option<usize>) -> usize {
     let mut leader = None;

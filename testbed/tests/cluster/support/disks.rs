@@ -61,3 +61,22 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
         (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ (0x82f6_3b78 & (crc & 1).wrapping_neg()))
     })
 }
+
+/// Three nodes whose syncs can be delayed.
+pub fn cluster_with_delayable_syncs(name: &str) -> World {
+    let world = World::without_agents(3, name);
+
+    for (index, host) in world.testbed.hosts().iter().enumerate() {
+        let agent = format!("skein agent --cgroup-parent {}", host.cgroup_parent());
+        let command = format!("/usr/local/bin/testbed delay-syncs /srv/sync-ms {agent}");
+        host.start_program_as_agent(command.split(' ').map(String::from).collect(), false).unwrap();
+        world.wait_for_unjoined_agent(index);
+    }
+
+    world.form_cluster();
+    world
+}
+
+pub fn delay_syncs(world: &World, index: usize, milliseconds: u64) {
+    std::fs::write(world.host(index).srv_path().join("sync-ms"), milliseconds.to_string()).unwrap();
+}

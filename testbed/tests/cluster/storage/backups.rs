@@ -1,5 +1,7 @@
 //! Backups with Debian's restic to a directory on one node, and restores, while nodes are killed.
 
+mod policies;
+
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -340,6 +342,17 @@ fn incomplete_removal_is_an_error() {
     expect_success(world, 0, "skein backup create");
     let remove = format!("skein backup rm {}", backups(world, 0)[0]["id"].as_str().unwrap());
 
+    // Invalid requests are refused at once.
+    for (arguments, error) in [
+        ("configure --max-pause 2m", "from 1s to 1m"),
+        ("configure --keep-weekly 1001", "from 0 to 1000"),
+        ("configure --check-every soon", "invalid interval"),
+        ("configure --check-subsets 0", "from 1 to 256"),
+        ("create --volume absent", "default/absent: it does not exist"),
+    ] {
+        expect_exit(world, 0, &format!("skein backup {arguments}"), 1, error);
+    }
+
     // restic skips a snapshot that it cannot read. It could be a manifest that refers to the others.
     let damaged_snapshot = format!("/srv/repository/snapshots/{}", "a".repeat(64));
     expect_success(world, 0, &format!("echo damaged >{damaged_snapshot}"));
@@ -358,6 +371,9 @@ fn incomplete_removal_is_an_error() {
         );
         expect_exit(world, 0, &remove, 1, error);
     }
+
+    expect_success(world, 0, r"printf '#!/bin/sh\necho restic 0.12.1 compiled' >/usr/bin/restic");
+    expect_exit(world, 0, &remove, 1, "host1 has restic 0.12, but 0.14 or newer is needed");
     expect_success(world, 0, "mv /usr/bin/real-restic /usr/bin/restic");
 
     // The repository may hold other snapshots, without tags.

@@ -16,8 +16,29 @@ const SETS = "/skein/v1/backup-sets";
 const STATUS_INTERVAL_MS = 2000;
 /** Each read runs restic. */
 const REPOSITORY_INTERVAL_MS = 300_000;
-const TONES: Record<string, Tone> = { complete: "good", partial: "warn", failed: "bad" };
+const TONES: Record<string, Tone> = {
+  complete: "good",
+  partial: "warn",
+  failed: "bad",
+  passed: "good",
+  damaged: "bad",
+};
 
+interface Run {
+  id: string;
+  ended: string;
+  result: string;
+  problems: string[];
+  warnings: string[];
+}
+
+interface Check {
+  ended: string;
+  result: string;
+  problem: string | null;
+}
+
+/** An agent before 0.4.0 omits the optional fields. */
 interface Status {
   repository: string | null;
   node: string | null;
@@ -25,7 +46,12 @@ interface Status {
   keep: number;
   queued: string | null;
   running: string | null;
-  last: { id: string; ended: string; result: string; problems: string[]; warnings: string[] } | null;
+  last: Run | null;
+  lastVolumeBackup?: Run | null;
+  queuedVolumeBackup?: string | null;
+  changed?: string[];
+  policy?: { maxPauseMs: number | null; retention: Record<string, number>; checks: { everyS: number } };
+  check?: { last: Check | null; damage: Check | null };
   restoring: [claim: string, node: string][];
   health: { lastSuccess: string | null; overdue: boolean };
 }
@@ -36,13 +62,14 @@ interface Summary {
   time: string;
   result: string;
   bytes: number;
+  volumes?: string[];
 }
 
 interface SavedVolume {
   name: string;
   claim: string;
   node: string;
-  copy: { time: string; bytes: number } | null;
+  copy: { time: string; bytes: number; consistency?: string; pausedMs?: number } | null;
   problem: string | null;
 }
 
@@ -67,6 +94,36 @@ function schedule(seconds: number) {
   const units = Object.entries({ d: 86_400, h: 3600, m: 60 });
   const [unit, length] = units.find(([, length]) => seconds % length === 0) ?? ["s", 1];
   return `Every ${seconds / length}${unit}`;
+}
+
+function kept({ keep, policy }: Status) {
+  const periods = Object.entries(policy?.retention ?? {}).filter(([, count]) => count > 0);
+  return [`The newest ${keep}`, ...periods.map(([period, count]) => `${count} ${period}`)].join(", ");
+}
+
+function Ended({ attempt }: { attempt: Run | Check }) {
+  return (
+    <>
+      <Badge {...resultOf(attempt)} /> <Age since={attempt.ended} suffix="ago" />
+    </>
+  );
+}
+
+function ChangedVolumes({ claims }: { claims: string[] }) {
+  if (claims.length === 0) return null;
+
+  const [namespace, name] = claims.length === 1 ? claims.join().split("/") : ["NAMESPACE", "NAME"];
+  return (
+    <Note tone="warn">
+      These volumes changed while they were read, so a database in their copies may be corrupt: {claims.join(", ")}. Let
+      backups pause their pods with{" "}
+      <code>
+        skein annotate pvc {name} -n {namespace} skein.dev/backup-max-pause=10s
+      </code>
+      , or <code>skein backup configure --max-pause 10s</code> for all volumes. Or add a pre-backup hook, or accept such
+      copies with <code>skein.dev/backup-max-pause=off</code>.
+    </Note>
+  );
 }
 
 function Notes({ tone, texts }: { tone: Tone; texts: string[] }) {
@@ -101,33 +158,45 @@ function BackUp({ status }: { status?: Status }) {
   };
   return (
     <Action label="Back up now" title="Back up now?" obstacle={obstacle} run={run}>
-      <p>The cluster's state, images and volumes are saved. Then only the newest {status?.keep} backups are kept.</p>
+      <p>
+        The cluster's state, images and volumes are saved. Then only these backups are kept:{" "}
+        {status && kept(status).toLowerCase()}.
+      </p>
     </Action>
   );
 }
 
 function Settings({ status }: { status: Status }) {
-  const { repository, node, everyS, keep, queued, running, last, restoring, health } = status;
+  const { repository, node, everyS, queued, running, last, lastVolumeBackup, restoring, health, policy, check } =
+    status;
   return (
     <>
       <Facts
         facts={{
           Repository: `${repository}${node ? ` on ${node}` : ""}`,
           Schedule: schedule(everyS),
-          Kept: keep,
+          Kept: kept(status),
+          Pauses: policy && (policy.maxPauseMs ? `At most ${policy.maxPauseMs / 1000}s` : "Only for annotated claims"),
+          Checks: policy && schedule(policy.checks.everyS),
           Running: running && <Badge tone="busy" label={running} />,
-          Queued: queued,
-          "Last attempt": last && (
-            <>
-              <Badge {...resultOf(last)} /> <Age since={last.ended} suffix="ago" />
-            </>
-          ),
+          Queued: queued ?? status.queuedVolumeBackup,
+          "Last attempt": last && <Ended attempt={last} />,
+          "Last volume backup": lastVolumeBackup && <Ended attempt={lastVolumeBackup} />,
+          "Last check": check?.last && <Ended attempt={check.last} />,
           "Last success": health.lastSuccess ? <Age since={health.lastSuccess} suffix="ago" /> : "Never",
         }}
       />
       {health.overdue && <Note tone="bad">A backup is overdue.</Note>}
       <Notes tone={last?.result === "failed" ? "bad" : "warn"} texts={last?.problems ?? []} />
       <Notes tone="warn" texts={last?.warnings ?? []} />
+      <Notes tone="warn" texts={lastVolumeBackup?.problems.concat(lastVolumeBackup.warnings) ?? []} />
+      <ChangedVolumes claims={status.changed ?? []} />
+      {check?.damage && (
+        <Note tone="bad">The repository is damaged: {check.damage.problem}. See 'skein backup status'.</Note>
+      )}
+      {check?.last?.result === "failed" && (
+        <Note tone="warn">The repository could not be checked: {check.last.problem}</Note>
+      )}
       <Notes tone="busy" texts={restoring.map(([claim, node]) => `Volume ${claim} waits to be restored on ${node}.`)} />
     </>
   );
@@ -156,6 +225,7 @@ function BackupTable({ lastAttempt }: { lastAttempt?: string }) {
           render: ({ id }) => <a href={`#/backups/-/${id}`}>{id}</a>,
         },
         statusColumn(resultOf),
+        { title: "Contents", value: ({ volumes }) => volumes?.join(", ") ?? "Cluster" },
         { title: "Finished (UTC)", width: 12, value: ({ time }) => utc(time) },
         { title: "Size", width: 7, descending: true, value: (row) => bytes(row.bytes), order: (row) => row.bytes },
         { title: "Cluster", width: 8, value: ({ cluster }) => cluster.slice(0, 8) },
@@ -175,15 +245,21 @@ export function BackupsPage() {
         <Note tone="warn">Backups are not configured. Run 'skein backup configure'.</Note>
       )}
       {status?.repository && <Settings status={status} />}
-      {status?.repository && <BackupTable lastAttempt={status.last?.id} />}
+      {status?.repository && <BackupTable lastAttempt={[status.last?.id, status.lastVolumeBackup?.id].join()} />}
     </Page>
   );
 }
 
 function volumeHealth({ copy, problem }: SavedVolume): Health {
+  if (!problem && copy?.consistency === "changed") return { tone: "warn", label: "Changed while read" };
   if (!problem) return { tone: "good", label: "Saved" };
   const reason = capitalize(problem);
   return copy ? { tone: "warn", label: "Older copy", reason } : { tone: "bad", label: "Missing", reason };
+}
+
+function consistency({ copy }: SavedVolume) {
+  if (!copy?.consistency) return "–";
+  return capitalize(copy.consistency) + (copy.pausedMs === undefined ? "" : `, paused ${copy.pausedMs} ms`);
 }
 
 function claimLink({ claim }: SavedVolume) {
@@ -209,6 +285,9 @@ function BackupContents({ id, contents }: { id: string; contents: Contents }) {
         }}
       />
       <Notes tone="warn" texts={warnings} />
+      <ChangedVolumes
+        claims={volumes.filter(({ copy }) => copy?.consistency === "changed").map(({ claim }) => claim)}
+      />
       <Notes tone="idle" texts={leftOut.map((text) => `Left out: ${text}`)} />
       <Table<SavedVolume>
         noun="volumes"
@@ -218,6 +297,7 @@ function BackupContents({ id, contents }: { id: string; contents: Contents }) {
         columns={[
           { title: "Claim", essential: true, share: 3, value: ({ claim }) => claim, render: claimLink },
           statusColumn(volumeHealth),
+          { title: "Consistency", value: consistency },
           { title: "Node", value: ({ node }) => node },
           { title: "Saved (UTC)", width: 12, value: ({ copy }) => (copy ? utc(copy.time) : "–") },
           {

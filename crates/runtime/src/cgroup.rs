@@ -5,6 +5,7 @@
 
 mod devices;
 mod disks;
+mod freezer;
 mod limits;
 mod usage;
 mod version;
@@ -255,7 +256,7 @@ impl Cgroups {
         cpu.map_or(Ok(()), |hierarchy| hierarchy.add_process(&cgroup, pid))
     }
 
-    /// Moves the guard out of the agent's cgroup, like `move_shim`.
+    /// Moves the guard or a freezer out of the agent's cgroup, like `move_shim`.
     pub fn move_guard(&self, pid: Pid) -> Result<(), CgroupError> {
         self.move_process(&self.guard_path(), pid)
     }
@@ -317,61 +318,6 @@ impl Cgroups {
         for directory in self.existing_directories(&self.parent) {
             let _ = fs::remove_dir(directory);
         }
-    }
-
-    pub fn can_freeze(&self) -> bool {
-        self.is_v2 || self.hierarchy("freezer").is_some()
-    }
-
-    /// Freezes or thaws all containers of a pod, without waiting for the effect. It is independent of [`Cgroups::freeze`]: a
-    /// container runs only if neither it nor its pod is frozen.
-    pub fn freeze_pod(&self, uid: &PodUid, frozen: bool) -> Result<(), CgroupError> {
-        self.set_frozen(&self.pod_path(uid), frozen).map(drop)
-    }
-
-    /// Freezes a container. It succeeds only once the kernel reports that all its processes have stopped.
-    pub fn freeze(&self, uid: &PodUid, name: &ContainerName) -> Result<(), CgroupError> {
-        if !self.can_freeze() {
-            return Err(CgroupError::NoFreezer);
-        }
-
-        let path = self.container_path(uid, name);
-        let (state_file, frozen_state) =
-            if self.is_v2 { ("cgroup.events", "frozen 1") } else { ("freezer.state", "FROZEN") };
-        for _ in 0..MAX_POLLS {
-            let Some(directory) = self.set_frozen(&path, true)? else {
-                return Err(CgroupError::NoCgroup(path));
-            };
-            if fs::read_to_string(directory.join(state_file))
-                .is_ok_and(|state_file| state_file.contains(frozen_state))
-            {
-                return Ok(());
-            }
-
-            std::thread::sleep(POLL_INTERVAL);
-        }
-        Err(CgroupError::FreezeTimedOut)
-    }
-
-    /// Thaws a container. It is not an error if it has no cgroup.
-    pub fn thaw(&self, uid: &PodUid, name: &ContainerName) -> Result<(), CgroupError> {
-        self.set_frozen(&self.container_path(uid, name), false).map(drop)
-    }
-
-    /// Returns the cgroup's directory in the freezer hierarchy, if it exists.
-    fn set_frozen(&self, path: &str, frozen: bool) -> Result<Option<PathBuf>, CgroupError> {
-        let (file, value) = if self.is_v2 {
-            ("cgroup.freeze", if frozen { "1" } else { "0" })
-        } else {
-            ("freezer.state", if frozen { "FROZEN" } else { "THAWED" })
-        };
-
-        let freezer_directory =
-            self.existing_directories(path).find(|directory| directory.join(file).exists());
-        if let Some(directory) = &freezer_directory {
-            write_control_file(&directory.join(file), value)?;
-        }
-        Ok(freezer_directory)
     }
 
     fn kill(&self, path: &str) -> Result<(), CgroupError> {

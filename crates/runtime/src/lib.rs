@@ -38,5 +38,6 @@ pub use node::{
     VolumeError, mount_points_below, mounts_of_device, remove_log_links,
 };
 pub use overlay::check_overlay;
+pub use shim::freezer::FreezeError;
 pub use sys::{trim_heap, use_builtin_name_services};
 pub use user_namespace::{InUserNamespace, check_user_namespace};

@@ -16,6 +16,7 @@ mod exec;
 mod exec_files;
 mod executable;
 mod file_system;
+mod freezes;
 mod garbage;
 mod image_volumes;
 mod late_mounts;

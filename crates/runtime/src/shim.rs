@@ -6,6 +6,7 @@
 //! process with a timeout.
 
 mod container;
+pub(crate) mod freezer;
 pub(crate) mod guard;
 mod log;
 mod operation;
@@ -39,6 +40,7 @@ pub fn main(args: impl IntoIterator<Item = String>) -> ExitCode {
     let args: Vec<String> = args.into_iter().collect();
     let result = match args.as_slice() {
         [role] if role == pause::ARGUMENT => pause::run(),
+        [role] if role == freezer::ARGUMENT => freezer::run(),
         [role, run, cgroup_parent] if role == guard::ARGUMENT => guard::start(Path::new(run), cgroup_parent),
         _ => start(args),
     };

@@ -476,7 +476,8 @@ impl PodTask {
         let shared = self.shared.clone();
 
         clock::spawn_in_span(async move {
-            let outcome = probing::run_probe(&runtime, &target).await;
+            let outcome =
+                runtime.between_freezes(&target.uid, || probing::run_probe(&runtime, &target)).await;
             super::probes::counts::record(&runtime, &target.uid, &probe_id, outcome.is_ok()).await;
 
             let input = match outcome {

@@ -53,7 +53,7 @@ async fn adopt(inner: &Arc<Inner>, uid: &PodUid) {
     }
 
     for container in pod.state().containers {
-        // The previous agent may have exited during a pause, or during `skein commit`, which freezes the container.
+        // The previous agent may have exited during a pause, or while `skein commit` or a backup had frozen the container.
         let result = if pod.is_paused(&container.name) {
             pod.pause(&inner.cgroups, &container.name)
         } else {

@@ -48,7 +48,7 @@ impl ContainerState {
 
 impl Pod {
     /// Exists while a user has paused the container. It is removed with the attempt.
-    fn pause_marker(&self, name: &ContainerName) -> PathBuf {
+    pub(super) fn pause_marker(&self, name: &ContainerName) -> PathBuf {
         self.paths.container(name, 0).bundle.join("paused")
     }
 

@@ -21,6 +21,8 @@ pub(crate) struct Pod {
     pub paths: PodPaths,
     /// Held during create, start and remove, but never while waiting for a container to exit.
     pub change_lock: tokio::sync::Mutex<()>,
+    /// True during [`super::Runtime::while_frozen`].
+    pub is_briefly_frozen: watch::Sender<bool>,
     pub copies: Copies,
     pub exec_files: ExecFiles,
     locked: Mutex<State>,
@@ -43,6 +45,7 @@ impl Pod {
             exec_files: ExecFiles::new(paths.clone()),
             paths,
             change_lock: changing,
+            is_briefly_frozen: watch::Sender::new(false),
             copies: Copies::default(),
             locked: Mutex::new(initial_state),
             version: watch::Sender::new(0),

@@ -91,8 +91,9 @@ impl PodTask {
         let args = command(pod);
         clock::spawn_in_span(async move {
             let start = clock::wall().to_string();
+            let check = || run(&runtime, &uid, &name, args.clone(), timeout);
             let outcome = tokio::select! {
-                outcome = run(&runtime, &uid, &name, args, timeout) => outcome,
+                outcome = runtime.between_freezes(&uid, check) => outcome,
                 () = sender.closed() => return,
             };
             let (exit_code, output) = outcome.unwrap_or_else(|message| (-1, message));

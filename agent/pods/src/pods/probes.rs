@@ -91,7 +91,7 @@ pub enum Effect {
         which: ProbeId,
         message: String,
     },
-    /// A success with a new warning. It is reported as an event.
+    /// A success with a new warning, or the first timeout that does not count. It is reported as an event.
     Warning {
         which: ProbeId,
         message: String,
@@ -191,7 +191,7 @@ impl Probes {
             }
             Input::Ended { which, outcome } => self.record_outcome(now, which, outcome),
             Input::TimedOutUnderLoad { which, message } => match self.excuse_timeout(now, &which) {
-                Some(()) => Vec::new(),
+                Some(effects) => effects,
                 None => self.record_outcome(now, which, Err(message)),
             },
         };
@@ -236,7 +236,7 @@ impl Probes {
     }
 
     /// Schedules the next probe as if this one had not run. `None` if it has to count as a failure.
-    fn excuse_timeout(&mut self, now: u64, probe_id: &ProbeId) -> Option<()> {
+    fn excuse_timeout(&mut self, now: u64, probe_id: &ProbeId) -> Option<Vec<Effect>> {
         let timing = self.timings.get(&(probe_id.container.clone(), probe_id.kind))?;
         let container_probes = self.containers.get_mut(&probe_id.container)?;
         // A pod that responds too slowly should get no traffic, whatever the reason.
@@ -245,12 +245,15 @@ impl Probes {
         }
 
         let probe_state = container_probes.by_kind.get_mut(&probe_id.kind)?;
+        let is_first = probe_state.excused_since.is_none();
         if now >= *probe_state.excused_since.get_or_insert(now) + MAX_EXCUSED_MS {
             return None;
         }
 
         probe_state.due = Some(now + timing.period_ms);
-        Some(())
+
+        let message = "it timed out, which does not count while the node is busy starting pods".into();
+        Some(if is_first { vec![Effect::Warning { which: probe_id.clone(), message }] } else { Vec::new() })
     }
 
     fn record_outcome(
@@ -458,6 +461,7 @@ mod tests {
         probes.handle(0, timeout(Kind::Readiness));
         assert!(!probes.is_ready("a"));
 
+        assert!(matches!(probes.handle(0, timeout(Kind::Liveness))[..], [Effect::Warning { .. }]));
         assert_eq!(probes.handle(0, timeout(Kind::Liveness)), []);
         probes.handle(1, ended(Kind::Liveness, true));
 

@@ -28,7 +28,7 @@ use tracing::warn;
 
 use crate::images::Images;
 use garbage::Scope;
-pub use space::{reserve_and_free, shortage_message};
+pub use space::{Resource, Supply, reserve_and_free, shortage_message};
 
 /// Kubernetes' name for the taint that keeps new pods away.
 pub const TAINT: &str = "node.kubernetes.io/disk-pressure";

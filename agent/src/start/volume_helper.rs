@@ -36,6 +36,9 @@ const JOBS: &[Handler] = &[
     Handler::of::<agent_storage::replication::checksums::Read>(),
     Handler::of::<agent_disks::volumes::usage::Measure>(),
     Handler::of::<volume_jobs::CreateStaging>(),
+    Handler::of::<volume_jobs::instant::Observe>(),
+    Handler::of::<volume_jobs::instant::StageVolumes>(),
+    Handler::of::<volume_jobs::instant::WaitForLowSpace>(),
     Handler::of::<volume_jobs::Publish>(),
 ];
 

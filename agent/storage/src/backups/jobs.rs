@@ -2,6 +2,11 @@
 //!
 //! A job ends when its sender gives up or is lost. A post-backup hook runs even then, and after a restart of the agent.
 
+mod group;
+mod hook_commands;
+mod sources;
+mod staging;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,42 +14,31 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use agent_cluster::clock;
-use agent_cluster::events::Report;
 use agent_cluster::mesh::Class;
 use agent_cluster::mesh::wire::{self, Request, Response};
-use agent_cluster::store::{self, read_object};
-use agent_disks::volumes::replicated;
-use agent_pods::pods::probing;
 use api::skein_v1::{BackupRepository, VolumeCopy};
-use api::typed::{PersistentVolume, Pod};
-use api::{Object, replication};
-use control::directory::{provisioned_path, volume_node};
 use images::{Digest, files};
 use quinn::SendStream;
 use raft_store::{Revision, View};
-use runtime::ids::PodUid;
-use runtime::state::ContainerStatus;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{Instrument, Span, debug, debug_span};
 
-use super::hooks::{self, Phase};
-use super::restic::{self, Restic, Saved};
-use super::selection::{self, Group};
+use super::restic::{self, Saved};
+use super::selection::Group;
 use super::settings::Settings;
 use super::{BackupError, Backups, catalog, from_json, on_disk};
+use group::GroupBackup;
 
 /// A node is given up once it has been suspected for this long.
 const SUSPICION_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a replicated volume that is being saved is checked for being mounted.
-const MOUNT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The directory of hard links to the blobs that are being saved, below the data directory. The links keep them from
 /// garbage collection, and give restic the same path each time, by which it finds the previous snapshot.
 const BLOB_LINKS_DIRECTORY: &str = "blobs/backup";
-/// The file that lists the pods whose post-backup hook is still to run, below the data directory.
-const PENDING_HOOKS_FILE: &str = "restic/hooks.json";
+/// How often the removal of temporary copies is retried.
+const CLEAN_UP_INTERVAL: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Serialize, Deserialize)]
 pub enum Job {
@@ -85,13 +79,13 @@ pub struct SavedVolumes {
     pub warnings: Vec<String>,
 }
 
-pub type SavedBlobs = Option<(Saved, BTreeSet<Digest>)>;
-
-struct HookFailure {
-    message: String,
-    /// The pod wants its volumes saved anyway.
-    is_tolerated: bool,
+impl SavedVolumes {
+    fn insert(&mut self, name: &str, copy: Result<VolumeCopy, BackupError>) {
+        self.copies.insert(name.into(), copy.map_err(|error| error.to_string()));
+    }
 }
+
+pub type SavedBlobs = Option<(Saved, BTreeSet<Digest>)>;
 
 /// A job, and the channel for its result. The job is cancelled when the receiver is dropped.
 type QueuedJob = (Job, Reply);
@@ -109,7 +103,10 @@ pub fn queue() -> (Queue, JobReceiver) {
 /// Performs each job in a task of its own, which outlives whoever waits for it.
 pub async fn run(backups: Arc<Backups>, mut jobs: JobReceiver) {
     let recovering = backups.clone();
-    clock::spawn(async move { recovering.clean_up_interrupted().await });
+    clock::spawn(async move {
+        recovering.clean_up_interrupted().await;
+        recovering.keep_removing_staged().await;
+    });
 
     while let Some((job, mut reply)) = jobs.0.recv().await {
         let backups = backups.clone();
@@ -219,7 +216,11 @@ impl Backups {
             Job::Volumes { backup, revision, group } => {
                 let _saving = self.saving.lock().await;
                 let restic = self.open_repository(&self.view_at_least(revision).await?).await?;
-                json!(self.save_group(&restic, &backup, &group, reply).await?)
+                let saved = GroupBackup { backups: self, restic: &restic, id: &backup, group: &group }
+                    .save(reply)
+                    .await;
+                self.remove_staged().await;
+                json!(saved?)
             }
             Job::Blobs { backup, revision, blobs } => {
                 let _saving = self.saving.lock().await;
@@ -278,8 +279,16 @@ impl Backups {
             debug!(%error, "cannot remove the links of an interrupted backup");
         }
 
-        if let Ok(Some(pods)) = files::read_json::<Vec<Value>>(&self.data_path(PENDING_HOOKS_FILE)) {
-            self.run_post_hooks(&pods.into_iter().map(Object).collect::<Vec<_>>()).await;
+        self.run_pending_hooks().await;
+    }
+
+    async fn keep_removing_staged(&self) {
+        loop {
+            let saving = self.saving.lock().await;
+            self.remove_staged().await;
+            drop(saving);
+
+            tokio::time::sleep(CLEAN_UP_INTERVAL).await;
         }
     }
 
@@ -309,158 +318,6 @@ impl Backups {
         // A new link changes the file's ctime.
         Ok(Some((restic.save(&links, &tags, &["--ignore-ctime"]).await?, blobs)))
     }
-
-    async fn save_group(
-        &self,
-        restic: &Restic,
-        backup: &str,
-        group: &Group,
-        reply: &mut Reply,
-    ) -> Result<SavedVolumes, BackupError> {
-        let read = |key: &String| read_object(self.cluster.store.view().get(key.as_bytes())?);
-        let pods: Vec<Object> = group.pods.iter().filter_map(read).collect();
-        let mut saved = SavedVolumes::default();
-        let mut fatal_failure = None::<String>;
-
-        // Recorded first, so that the post-backup hooks run even after a restart.
-        if !pods.is_empty() {
-            let pending: Value = pods.iter().map(|pod| pod.0.clone()).collect();
-            on_disk(&self.data_path(PENDING_HOOKS_FILE), move |path| {
-                images::durable::write_json(path, &pending)
-            })
-            .await?;
-        }
-
-        for pod in &pods {
-            match self.run_hook(pod, Phase::Pre).await {
-                Ok(()) => {}
-                Err(HookFailure { message, is_tolerated: true }) => saved.warnings.push(message),
-                Err(HookFailure { message, is_tolerated: false }) => fatal_failure = Some(message),
-            }
-        }
-
-        for name in &group.volumes {
-            let copy = match &fatal_failure {
-                Some(why) => Err(why.clone()),
-                None => {
-                    let saving = unless_cancelled(reply, self.save_volume(restic, backup, name));
-                    saving.await.map_err(|error| error.to_string())
-                }
-            };
-            saved.copies.insert(name.clone(), copy);
-        }
-
-        saved.warnings.extend(self.run_post_hooks(&pods).await);
-        Ok(saved)
-    }
-
-    async fn save_volume(
-        &self,
-        restic: &Restic,
-        backup: &str,
-        name: &str,
-    ) -> Result<VolumeCopy, BackupError> {
-        let volume = store::get(&self.cluster.store.view(), PersistentVolume::KIND, "", name);
-        let volume = volume.ok_or_else(gone_error)?;
-        let is_replicated = replication::is_replicated(&volume);
-        let mut tags = catalog::tags(&self.cluster.identity.cluster, backup, catalog::VOLUME_KIND);
-        tags.push(format!("claim={}", selection::claim_label(&volume)));
-
-        let path = self.locate(&self.cluster.store.view(), name)?;
-        let time = clock::agreed();
-        let Saved { snapshot, bytes } = tokio::select! {
-            saved = restic.save(&path, &tags, &[]) => saved?,
-            // restic keeps the file system busy, so it must end before the volume can leave this node.
-            error = self.until_gone(name), if is_replicated => return Err(error),
-        };
-
-        // A directory that was being removed would give a copy that lacks files, and a deposed primary an outdated one.
-        let view = if is_replicated { self.linearizable_view().await? } else { self.cluster.store.view() };
-        if self.locate(&view, name)? != path {
-            return Err(gone_error());
-        }
-
-        Ok(VolumeCopy { snapshot, time, bytes })
-    }
-
-    /// The directory with a volume's data on this node.
-    fn locate(&self, view: &View, name: &str) -> Result<PathBuf, BackupError> {
-        let volume = store::get(view, PersistentVolume::KIND, "", name).ok_or_else(gone_error)?;
-        let is_removable = volume.is_deleting() && volume.finalizers().len() <= 1;
-        if is_removable || volume_node(&volume) != Some(self.cluster.name()) {
-            return Err(gone_error());
-        }
-
-        if replication::is_replicated(&volume) {
-            return replicated::data_path(&self.cluster, &volume).map_err(|why| {
-                BackupError::Invalid(format!("it is not mounted on {}: {why}", self.cluster.name()))
-            });
-        }
-
-        provisioned_path(&volume).map(PathBuf::from).ok_or_else(gone_error)
-    }
-
-    async fn until_gone(&self, name: &str) -> BackupError {
-        loop {
-            if let Err(error) = self.locate(&self.cluster.store.view(), name) {
-                return error;
-            }
-            tokio::time::sleep(MOUNT_CHECK_INTERVAL).await;
-        }
-    }
-
-    /// Returns the failures.
-    async fn run_post_hooks(&self, pods: &[Object]) -> Vec<String> {
-        let mut failures = Vec::new();
-        for pod in pods {
-            if let Err(failure) = self.run_hook(pod, Phase::Post).await {
-                failures.push(failure.message);
-            }
-        }
-
-        let _ = files::remove_file(&self.data_path(PENDING_HOOKS_FILE));
-        failures
-    }
-
-    /// Runs a pod's hook if its container is running here.
-    async fn run_hook(&self, pod: &Object, phase: Phase) -> Result<(), HookFailure> {
-        let Ok(uid) = PodUid::new(pod.uid()) else { return Ok(()) };
-        let Some(state) = self.runtime.pod(&uid).await else { return Ok(()) };
-
-        let report_failure = |why: String, may_fail| {
-            let what =
-                format!("the {}-backup command of pod {}/{}", phase.as_str(), pod.namespace(), pod.name());
-            let message = format!("{what} failed: {why:.300}");
-            Report::warning(Pod::KIND, pod, "FailedBackupHook", &message).send_in_background(&self.cluster);
-            HookFailure { message, is_tolerated: may_fail }
-        };
-
-        let Some(hook) = hooks::hook_of(pod, phase).map_err(|why| report_failure(why, false))? else {
-            return Ok(());
-        };
-        let running_container = state.containers.iter().find(|container| {
-            container.name.as_str() == hook.container
-                && matches!(container.status, ContainerStatus::Running(_))
-        });
-        let Some(container) = running_container else { return Ok(()) };
-
-        let command = probing::run_command(&self.runtime, &uid, &container.name, hook.command);
-        let why = match tokio::time::timeout(hook.timeout, command).await {
-            Ok(Ok((0, _))) => return Ok(()),
-            Ok(Ok((code, output))) => {
-                let [stdout, stderr] = output.await;
-                format!("exit code {code}: {}", format!("{} {}", stderr.trim(), stdout.trim()).trim())
-            }
-            Ok(Err(why)) => why,
-            Err(_) => format!("it did not end within {:?}", hook.timeout),
-        };
-
-        Err(report_failure(why, hook.may_fail))
-    }
-}
-
-fn gone_error() -> BackupError {
-    BackupError::Invalid("it was moved or deleted during the backup".into())
 }
 
 /// Why a directory can neither be opened as a repository nor become one.

@@ -1,27 +1,25 @@
-//! Decides which volumes a backup holds, and which of them are saved together between their pods' hooks.
+//! Decides which volumes a backup holds, and which of them are saved together.
+
+mod groups;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use agent_cluster::store::{self, read_object};
 use api::replication::{self, Record};
-use api::skein_v1::BackupVolume;
+use api::skein_v1::{BACKUP_MAX_PAUSE_ANNOTATION, BackupVolume, parse_max_pause};
 use api::typed::{PersistentVolume, PersistentVolumeClaim, Pod};
 use api::{Object, keys, tmpfs};
 use control::directory::{DIRECTORY_FINALIZER, claim_name, provisioned_path, volume_node};
+use control::features;
 use control::moves::successor;
 use raft_store::View;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::settings::Settings;
 use super::{hooks, pending};
-
-/// Volumes of one node, and the pods whose hooks run around them.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Group {
-    pub volumes: BTreeSet<String>,
-    /// Their keys in the store.
-    pub pods: BTreeSet<String>,
-}
+pub use groups::{Group, Pause};
+use groups::{Member, PauseChoice};
 
 #[derive(Default)]
 pub struct Selection {
@@ -32,7 +30,7 @@ pub struct Selection {
     /// By node.
     pub groups: BTreeMap<String, Vec<Group>>,
     pub left_out: Vec<String>,
-    /// About the volumes that are left out although nobody asked for that.
+    /// About the volumes that are left out although nobody asked for that, and annotations without effect.
     pub warnings: Vec<String>,
 }
 
@@ -52,8 +50,9 @@ pub fn claim_of(view: &View, volume: &Object) -> Option<Object> {
 #[derive(Default)]
 struct ClaimOptions {
     is_excluded: bool,
-    /// The pods that have hooks.
-    pods: BTreeSet<String>,
+    /// The pods that have not ended.
+    users: BTreeSet<String>,
+    pods_with_hooks: BTreeSet<String>,
 }
 
 fn claim_options(view: &View) -> BTreeMap<String, ClaimOptions> {
@@ -65,8 +64,13 @@ fn claim_options(view: &View) -> BTreeMap<String, ClaimOptions> {
             let Some(claim) = claim_name(&pod, volume.json()) else { continue };
             let options = by_claim.entry(format!("{}/{claim}", pod.namespace())).or_default();
             options.is_excluded |= excluded.split(',').any(|name| name.trim() == volume.name());
+
+            let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
             if hooks::has_any(&pod) {
-                options.pods.insert(keys::object(Pod::KIND, pod.namespace(), pod.name()));
+                options.pods_with_hooks.insert(key.clone());
+            }
+            if !Pod::of(&pod).has_ended() {
+                options.users.insert(key);
             }
         }
     }
@@ -77,6 +81,19 @@ fn claim_options(view: &View) -> BTreeMap<String, ClaimOptions> {
 fn is_excluded(claim: &Object) -> bool {
     claim.annotation("skein.dev/backup") == Some("false")
         || claim.label("velero.io/exclude-from-backup") == Some("true")
+}
+
+/// Fails with the reason why the claim's annotation has no effect.
+fn pause_choice(view: &View, claim: Option<&Object>) -> Result<PauseChoice, String> {
+    let Some(text) = claim.and_then(|claim| claim.annotation(BACKUP_MAX_PAUSE_ANNOTATION)) else {
+        return Ok(PauseChoice::Unset);
+    };
+
+    match parse_max_pause(text)? {
+        None => Ok(PauseChoice::Off),
+        Some(_) if view.version() < features::BACKUP_PAUSES => Err("not all nodes are upgraded yet".into()),
+        Some(limit) => Ok(PauseChoice::AtMost(limit)),
+    }
 }
 
 /// False only for a volume that has never been used.
@@ -92,6 +109,7 @@ fn may_have_data(volume: &Object) -> bool {
 pub fn select(view: &View) -> Selection {
     let mut selection = Selection::default();
     let mut options_by_claim = claim_options(view);
+    let mut members_by_node = BTreeMap::<String, Vec<Member>>::new();
     let prefix = keys::prefix(PersistentVolume::KIND, None);
     for entry in view.prefix(prefix.as_bytes(), None) {
         let Some(volume) = read_object(entry) else {
@@ -135,23 +153,30 @@ pub fn select(view: &View) -> Selection {
         let name = volume.name().to_string();
         let copy = pending::awaited_copy(&volume);
         if copy.is_none() {
-            let groups = selection.groups.entry(node.into()).or_default();
-            let mut group = Group { volumes: [name.clone()].into(), pods: options.pods.clone() };
-            // Groups that share a pod are merged, so that each pod's hooks run once.
-            for overlapping in
-                groups.extract_if(.., |overlapping| !overlapping.pods.is_disjoint(&options.pods))
-            {
-                group.volumes.extend(overlapping.volumes);
-                group.pods.extend(overlapping.pods);
+            let choice = pause_choice(view, claim.as_ref());
+            if let Err(why) = &choice {
+                selection
+                    .warnings
+                    .push(format!("volume {label}: {BACKUP_MAX_PAUSE_ANNOTATION} is ignored: {why:.200}"));
             }
 
-            groups.push(group);
+            members_by_node.entry(node.into()).or_default().push(Member {
+                name: name.clone(),
+                choice: choice.unwrap_or(PauseChoice::Unset),
+                users: options.users,
+                pods_with_hooks: options.pods_with_hooks,
+            });
         }
 
         let backup_volume =
             BackupVolume { name: name.clone(), claim: label, node: node.into(), copy, problem: None };
         selection.volumes.push(backup_volume);
         selection.objects.insert(name, [volume.0, claim.map_or(Value::Null, |claim| claim.0)]);
+    }
+
+    let max_pause_ms = Settings::from_view(view).ok().and_then(|settings| settings.max_pause_ms);
+    for (node, members) in members_by_node {
+        selection.groups.insert(node, groups::groups(&members, max_pause_ms.map(Duration::from_millis)));
     }
 
     selection
@@ -200,8 +225,8 @@ mod tests {
         ]);
 
         let groups = &select(&agent_cluster::testing::view(&entries)).groups["n"];
-        let sizes: Vec<_> = groups.iter().map(|group| (group.volumes.len(), group.pods.len())).collect();
-        assert_eq!(sizes, [(3, 2), (1, 0)]);
+        let sizes: BTreeSet<_> = groups.iter().map(|group| (group.volumes.len(), group.pods.len())).collect();
+        assert_eq!(sizes, [(3, 2), (1, 0)].into());
     }
 
     #[test]

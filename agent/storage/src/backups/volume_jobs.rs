@@ -1,5 +1,7 @@
 //! What backups and restores do on the file system of a volume. Everything here runs in a child process.
 
+pub mod instant;
+
 use std::convert::Infallible;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};

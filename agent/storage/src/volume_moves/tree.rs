@@ -1,10 +1,13 @@
 //! Makes a directory tree equal to one on another node, in passes over one stream (docs/formats/volume-moves.md).
+//! Backups use it within one node ([`local`]).
 //!
 //! The source may change during a pass. A pass over a tree that nobody changes leaves both equal. Both sides
 //! block, address files only by a directory's descriptor and one name, and never follow a symlink. Their memory
 //! depends on the largest directory and the number of hard links, not on the amount of data.
 
+mod fingerprint;
 mod journal;
+mod local;
 mod receive;
 mod send;
 #[cfg(test)]
@@ -27,8 +30,10 @@ use nix::sys::stat::{FileStat, Mode, SFlag, fstat, fstatat};
 use rustix::fs::SeekFrom;
 use twox_hash::XxHash3_128;
 
-pub use receive::{Progress, Receiver};
-pub use send::{SETTLE_TIME, serve};
+pub use fingerprint::Fingerprint;
+use local::LargeFiles;
+pub use receive::{Progress, Receiver, format_size};
+pub use send::{SETTLE_TIME, reports_mapped_writes, serve};
 
 /// The unit in which large files are compared.
 const BLOCK_BYTES: u64 = 64 << 10;
@@ -150,6 +155,7 @@ impl CopyError {
 pub struct Channel {
     input: BufReader<Box<dyn Read + Send>>,
     output: BufWriter<Box<dyn Write + Send>>,
+    large_files: LargeFiles,
 }
 
 fn stream_lost(error: io::Error) -> CopyError {
@@ -168,6 +174,7 @@ impl Channel {
         Channel {
             input: BufReader::with_capacity(CHUNK_BYTES / 4, Box::new(input)),
             output: BufWriter::with_capacity(CHUNK_BYTES / 4, Box::new(output)),
+            large_files: LargeFiles::InStream,
         }
     }
 

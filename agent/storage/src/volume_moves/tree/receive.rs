@@ -23,6 +23,7 @@ use nix::unistd::{UnlinkatFlags, fchown, fchownat, linkat, symlinkat, unlinkat};
 use rustix::fs::{Advice, FallocateFlags};
 use xattr::FileExt;
 
+use super::local::{FilePair, LargeFiles, STRIPE_BYTES};
 use super::{
     CHUNK_BYTES, Channel, CopyError, Message, Meta, Summary, WINDOW_BYTES, block_hashes, check_depth,
     file_type, invalid_message, join_path, link_count, list_names, open_entry, path_in, stat_at, stream_lost,
@@ -64,8 +65,24 @@ fn remove(parent: &File, name: &[u8]) -> io::Result<()> {
     }
 }
 
-fn format_size(bytes: u64) -> String {
+pub fn format_size(bytes: u64) -> String {
     api::tables::bytes(i64::try_from(bytes).unwrap_or(i64::MAX))
+}
+
+fn check_space(root: &File, needed: u64, reserve: u64) -> Result<(), CopyError> {
+    let disk = fstatvfs(root)?;
+    let free = disk.blocks_available() * disk.fragment_size();
+    if free >= needed.saturating_add(reserve) {
+        return Ok(());
+    }
+
+    let needed = format_size(needed);
+    let free = format_size(free);
+    let reserve = format_size(reserve);
+
+    Err(CopyError::Failed(format!(
+        "not enough disk space on the target: {free} is free, and the copy needs at least {needed} more, plus a reserve of {reserve}"
+    )))
 }
 
 impl Receiver {
@@ -83,27 +100,20 @@ impl Receiver {
 
     /// Fails unless this many more bytes fit on the disk.
     pub fn check_space(&self, needed: u64) -> Result<(), CopyError> {
-        let disk = fstatvfs(&self.root)?;
-        let free = disk.blocks_available() * disk.fragment_size();
-        if free >= needed.saturating_add(self.reserve) {
-            return Ok(());
-        }
-
-        let needed = format_size(needed);
-        let free = format_size(free);
-        let reserve = format_size(self.reserve);
-
-        Err(CopyError::Failed(format!(
-            "not enough disk space on the target: {free} is free, and the copy needs at least {needed} more, plus a reserve of {reserve}"
-        )))
+        check_space(&self.root, needed, self.reserve)
     }
 
     /// Copies what has changed, and syncs it to disk.
     pub fn pass(&mut self, is_final: bool) -> Result<(), CopyError> {
+        self.pass_without_sync(is_final)?;
+        Ok(nix::unistd::syncfs(&self.root)?)
+    }
+
+    /// For a copy that need not survive a crash.
+    pub fn pass_without_sync(&mut self, is_final: bool) -> Result<(), CopyError> {
         self.channel.send_now(&Message::Pass { is_final })?;
         let root = self.root.try_clone()?;
-        self.receive_directory(&root, b"", 0).map_err(|error| error.with_path(b""))?;
-        Ok(nix::unistd::syncfs(&root)?)
+        self.receive_directory(&root, b"", 0).map_err(|error| error.with_path(b""))
     }
 
     fn count_written_bytes(&mut self, bytes: u64) -> Result<(), CopyError> {
@@ -192,6 +202,9 @@ impl Receiver {
                     file
                 };
 
+                if is_delta {
+                    self.take_over_content(&file, size, is_new)?;
+                }
                 self.receive_content(&file, size, is_new)?;
             }
             Message::Special { name, target, device, meta } => {
@@ -227,6 +240,16 @@ impl Receiver {
         let name = parts.next_back().unwrap_or_default();
         let enter = |parent: File, name| open_entry(&parent, name, OFlag::O_DIRECTORY);
         Ok((parts.try_fold(self.root.try_clone()?, enter)?, name))
+    }
+
+    /// Copies a large file directly, if the source is in this process. Only its `Close` then follows in the stream.
+    fn take_over_content(&self, copy: &File, size: u64, is_new: bool) -> Result<(), CopyError> {
+        let LargeFiles::TakeOver(files) = &self.channel.large_files else { return Ok(()) };
+        let source = files.recv().map_err(|error| CopyError::Lost(error.to_string()))?;
+        let reserve = self.reserve;
+
+        copy.set_len(size)?;
+        FilePair { source: &source, copy, size, is_new }.update(|| check_space(copy, STRIPE_BYTES, reserve))
     }
 
     fn receive_content(&mut self, file: &File, size: u64, is_new: bool) -> Result<(), CopyError> {

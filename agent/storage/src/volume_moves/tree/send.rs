@@ -25,6 +25,7 @@ use twox_hash::XxHash3_128;
 use xattr::FileExt;
 
 use super::journal::Journal;
+use super::local::LargeFiles;
 use super::{
     BLOCK_BYTES, CHUNK_BYTES, Channel, CopyError, Message, Meta, WINDOW_BYTES, block_hashes, check_depth,
     file_type, if_present, invalid_message, join_path, link_count, list_names, next_data, open_entry,
@@ -63,14 +64,14 @@ pub fn serve(channel: Channel, root: Result<File, String>, scratch: &Path, settl
 }
 
 /// Whether a write to a clean mapped page updates the change time. On tmpfs, for example, it does not.
-pub(super) fn reports_mapped_writes(root: &File) -> bool {
+pub fn reports_mapped_writes(root: &File) -> bool {
     // nix does not define this one for musl.
     let xfs = statfs::FsType(0x5846_5342);
     let reliable_types = [statfs::EXT4_SUPER_MAGIC, xfs, statfs::BTRFS_SUPER_MAGIC, statfs::F2FS_SUPER_MAGIC];
     fstatfs(root).is_ok_and(|file_system| reliable_types.contains(&file_system.filesystem_type()))
 }
 
-fn version_stamp(stat: &FileStat) -> u128 {
+pub(super) fn version_stamp(stat: &FileStat) -> u128 {
     let times = (stat.st_ctime, stat.st_ctime_nsec, stat.st_mtime, stat.st_mtime_nsec);
     XxHash3_128::oneshot(&wire::encode(&(stat.st_dev, stat.st_ino, stat.st_size, times)))
 }
@@ -187,7 +188,11 @@ impl Sender {
         self.channel.send(&Message::File { name: name.into(), size, is_delta })?;
 
         let is_sparse = stat.st_blocks * 512 < stat.st_size;
-        if is_delta {
+        if is_delta && let LargeFiles::HandOver(files) = &self.channel.large_files {
+            // The queue may be full, and the target takes only the files whose messages it has.
+            self.channel.output.flush().map_err(stream_lost)?;
+            files.send(file.try_clone()?).map_err(|error| CopyError::Lost(error.to_string()))?;
+        } else if is_delta {
             self.send_delta(&file, size)?;
         } else if is_sparse {
             self.send_range(&file, 0, size, false)?;

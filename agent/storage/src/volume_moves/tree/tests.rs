@@ -59,6 +59,11 @@ impl Pair {
         self.receiver(receiver_end, 0)
     }
 
+    fn connect_locally(&self) -> Receiver {
+        let [source, root] = ["from", "to"].map(|name| File::open(self.path(name)).unwrap());
+        Receiver::local(source, root, 0, self.path(""), TICK).unwrap()
+    }
+
     /// Returns the bytes that the pass has sent.
     fn pass(&self, receiver: &mut Receiver) -> u64 {
         receiver.pass(false).unwrap();
@@ -207,17 +212,18 @@ fn make_special(path: &Path, choice: u8) -> nix::Result<()> {
 
 #[test]
 fn random_trees_are_equal_after_every_pass() {
-    for seed in 0..16 {
+    for seed in 0..24 {
+        let connect = if seed < 16 { Pair::connect } else { Pair::connect_locally };
         let pair = Pair::new();
         let mut random = StdRng::seed_from_u64(seed);
-        let mut receiver = pair.connect();
+        let mut receiver = connect(&pair);
         for round in 0..8 {
             for _ in 0..random.random_range(0..25) {
                 let _ = mutate(&pair.path("from"), &mut random);
             }
 
             match random.random_range(0..6) {
-                0 => receiver = pair.connect(),
+                0 => receiver = connect(&pair),
                 1 => {}
                 _ => std::thread::sleep(2 * TICK),
             }
@@ -277,6 +283,43 @@ fn only_data_and_changed_blocks_are_sent() {
     overwrite(&pair.path("from/large"), (1 << 30) + 100_000, b"x").unwrap();
     assert_eq!(pair.pass(&mut receiver), BLOCK_BYTES + resent);
     assert_eq!(pair.pass(&mut pair.connect()), 5, "a new stream continues with what is there");
+}
+
+#[test]
+fn local_copy_follows_changes_across_stripes_and_keeps_holes() {
+    let pair = Pair::new();
+    let path = pair.path("from/large");
+    let large = File::create(&path).unwrap();
+    let mut receiver = pair.connect_locally();
+
+    for (stripe, byte) in [(1, 1), (4, 2), (1, 3), (4, 0)] {
+        overwrite(&path, stripe * local::STRIPE_BYTES - 5000, &[byte; 9999]).unwrap();
+        receiver.pass_without_sync(false).unwrap();
+        assert!(fs::read(&path).unwrap() == fs::read(pair.path("to/large")).unwrap(), "{stripe}, {byte}");
+    }
+
+    // All data turns into a hole, which must not be read.
+    large.set_len(0).and_then(|()| large.set_len(1 << 40)).unwrap();
+    receiver.pass_without_sync(true).unwrap();
+
+    let copy = File::open(pair.path("to/large")).unwrap();
+    assert_eq!(read_at(&copy, &mut [9; 2], local::STRIPE_BYTES - 1).unwrap(), [0, 0]);
+    assert!(copy.metadata().unwrap().blocks() * 512 < 1 << 20);
+}
+
+#[test]
+fn fingerprint_changes_with_a_write_but_not_with_a_read() {
+    let pair = Pair::new();
+    let path = pair.path("outside/a");
+    let fingerprint = || Fingerprint::of(&File::open(pair.path("")).unwrap()).unwrap();
+    let first = fingerprint();
+    std::thread::sleep(2 * TICK);
+
+    fs::read(&path).unwrap();
+    assert_eq!(fingerprint(), first);
+
+    overwrite(&path, 0, b"x").unwrap();
+    assert_ne!(fingerprint(), first, "its size and modification time are the same");
 }
 
 #[test]

@@ -22,9 +22,24 @@ pub fn problems(source: &dyn Source, now: Timestamp, namespace: Option<&str>) ->
     problems.retain(|entry| entry.health != Health::Unknown);
 
     let omitted = problems.len().saturating_sub(MAX_PROBLEMS);
-    problems.truncate(MAX_PROBLEMS);
+    truncate(&mut problems);
 
     Problems { problems, omitted, is_stale: source.unreachable_nodes().is_some() }
+}
+
+/// Reserves up to half of the list for the nodes and the cluster, so that failing pods do not hide their warnings.
+fn truncate(entries: &mut Vec<Diagnosis>) {
+    let is_cluster_wide = |entry: &Diagnosis| entry.object.namespace.is_empty();
+    let mut reserved = entries.iter().filter(|entry| is_cluster_wide(entry)).count().min(MAX_PROBLEMS / 2);
+
+    for entry in std::mem::take(entries) {
+        if is_cluster_wide(&entry) {
+            reserved = reserved.saturating_sub(1);
+        }
+        if entries.len() + reserved < MAX_PROBLEMS {
+            entries.push(entry);
+        }
+    }
 }
 
 /// Like [`problems`], but without a limit, and with what could not be checked.

@@ -72,6 +72,13 @@ fn list_is_limited() {
 
     let list = problems(&cluster, NOW, Some("shop"));
     assert_eq!((list.problems.len(), list.omitted), (MAX_PROBLEMS, 5));
+
+    let conditions = ["Ready", "StoreDiskLow"].map(|name| fixture::condition(name, "True", "", ""));
+    cluster.set("Node/host2", "status.conditions", json!(conditions));
+
+    let entries = cluster.problems();
+    assert_eq!(entries.len(), MAX_PROBLEMS);
+    assert!(entries.contains(&"Node/host2 StoreDiskLow".into()), "failures have displaced a node's warning");
 }
 
 #[test]

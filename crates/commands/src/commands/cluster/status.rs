@@ -102,8 +102,12 @@ async fn print_problems(client: &Client) {
         }
     };
 
+    // Failing workloads must not displace the cluster's own warnings.
+    let mut problems = Vec::from_iter(&list.problems);
+    problems.sort_by_key(|problem| !problem.object.namespace.is_empty());
+
     let mut lines = Vec::new();
-    for problem in &list.problems {
+    for problem in problems {
         // The notes name an unfit node, but not the workloads that it affects.
         let is_noted = |reason: &str| problem.object.namespace.is_empty() && NOTED_REASONS.contains(&reason);
 

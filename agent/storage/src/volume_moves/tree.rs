@@ -30,7 +30,7 @@ use nix::sys::stat::{FileStat, Mode, SFlag, fstat, fstatat};
 use rustix::fs::SeekFrom;
 use twox_hash::XxHash3_128;
 
-pub use fingerprint::Fingerprint;
+pub use fingerprint::{Fingerprint, renew_change_times};
 use local::LargeFiles;
 pub use receive::{Progress, Receiver, format_size};
 pub use send::{SETTLE_TIME, reports_mapped_writes, serve};

@@ -151,8 +151,7 @@ impl GroupBackup<'_> {
         // Each is observed for the whole time, because a pod's volumes must also match each other.
         let mut observations = Vec::new();
         for source in sources {
-            observations
-                .push(self.observe(source, Observe { path: source.path.clone(), is_first: true }).await);
+            observations.push(self.observe(source, None).await);
         }
 
         for source in sources {
@@ -162,7 +161,7 @@ impl GroupBackup<'_> {
 
         for (source, before) in sources.iter().zip(observations) {
             let Some(Ok(copy)) = saved.copies.get_mut(source.name()) else { continue };
-            let after = self.observe(source, Observe { path: source.path.clone(), is_first: false }).await;
+            let after = self.observe(source, before).await;
             let may_change = self.group.may_change.contains(source.name())
                 || prepared_pods.iter().any(|pod| source.is_mounted_by(pod));
 
@@ -172,7 +171,8 @@ impl GroupBackup<'_> {
     }
 
     /// A volume that cannot be observed is saved all the same.
-    async fn observe(&self, source: &Source, job: Observe) -> Option<Observation> {
+    async fn observe(&self, source: &Source, before: Option<Observation>) -> Option<Observation> {
+        let job = Observe { path: source.path.clone(), before };
         let result = self.backups.read_sources(&[source], run_job(job)).await.ok()?;
         result
             .inspect_err(|error| debug!(volume = source.name(), %error, "cannot check a volume for changes"))

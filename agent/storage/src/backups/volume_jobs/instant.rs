@@ -7,6 +7,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use agent_cluster::clock;
 use agent_disks::disks::{self, Resource, Supply};
 use images::{durable, files};
 use runtime::helper::{Job, child};
@@ -16,14 +17,16 @@ use crate::volume_moves::tree::{self, CopyError, Fingerprint, Receiver};
 
 /// The first copies everything, and each further one leaves less for the pause.
 const PASSES_BEFORE_PAUSE: usize = 3;
+/// Longer than a tick of the clock that change times come from.
+const CLOCK_TICK: Duration = Duration::from_millis(20);
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Takes a volume's fingerprint.
+/// Takes a volume's fingerprint, before and after restic reads it.
 #[derive(Serialize, Deserialize)]
 pub struct Observe {
     pub path: PathBuf,
-    /// The first of two observations writes dirty pages back, so that later writes through `mmap` show.
-    pub is_first: bool,
+    /// `None` the first time.
+    pub before: Option<Observation>,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -31,6 +34,8 @@ pub struct Observation {
     pub fingerprint: Fingerprint,
     /// Whether an equal fingerprint proves that nothing was written.
     pub sees_all_writes: bool,
+    /// No later write has a change time before this Unix time.
+    time_s: i64,
 }
 
 impl Job for Observe {
@@ -43,12 +48,24 @@ impl Job for Observe {
 
     fn run(self) -> io::Result<Observation> {
         let root = File::open(&self.path)?;
-        if self.is_first {
-            child::with_long_timeout(|| nix::unistd::syncfs(&root))?;
+        let time_s = clock::wall().as_second() - 1;
+        let fingerprint = Fingerprint::of(&root).map_err(io::Error::other)?;
+
+        match self.before {
+            // Of the writes to a mapped page, only the first after a writeback sets the change time. So that one must
+            // come after the fingerprint.
+            None => {
+                std::thread::sleep(CLOCK_TICK);
+                child::with_long_timeout(|| nix::unistd::syncfs(&root))?;
+            }
+            // After the other writes, the next restic would take a file as unchanged, and reuse its torn copy.
+            Some(before) if before.fingerprint != fingerprint => {
+                tree::renew_change_times(&root, before.time_s).map_err(io::Error::other)?;
+            }
+            Some(_) => {}
         }
 
-        let fingerprint = Fingerprint::of(&root).map_err(io::Error::other)?;
-        Ok(Observation { fingerprint, sees_all_writes: tree::reports_mapped_writes(&root) })
+        Ok(Observation { fingerprint, sees_all_writes: tree::reports_mapped_writes(&root), time_s })
     }
 }
 

@@ -28,7 +28,11 @@ pub(crate) fn write_beside(path: &Path, bytes: &[u8], mode: u32) -> io::Result<(
 
     // The umask must not decide what a container may read.
     file.set_permissions(fs::Permissions::from_mode(mode))?;
-    file.write_all(bytes)?;
+
+    if let Err(error) = file.write_all(bytes) {
+        let _ = fs::remove_file(&temporary);
+        return Err(error);
+    }
 
     Ok((file, temporary))
 }

@@ -5,11 +5,11 @@
 
 mod cache;
 pub mod check;
+mod errors;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::io;
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -19,15 +19,16 @@ use agent_disks::volumes::jobs::Resolve;
 use api::skein_v1::BackupRepository;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::process::{ChildStderr, ChildStdin, ChildStdout, Command};
+use tokio::process::{ChildStdin, ChildStdout, Command};
 use tracing::debug;
 
 use super::catalog::{SKEIN_TAG, Snapshot};
 use super::directory::Tunnel;
 use super::volume_jobs::CONFINED_RESTIC;
-use super::{BackupError, file_error, from_json, sys};
+use super::{BackupError, file_error, from_json, on_disk, sys};
+use cache::Scratch;
+use errors::{ErrorOutput, is_missing_bucket};
 
 /// The directory of restic's cache and temporary files, below the data directory.
 pub const RESTIC_DIRECTORY: &str = "restic";
@@ -42,9 +43,6 @@ const SHORT_STALL_TIMEOUT: Duration = Duration::from_secs(45);
 const PROGRESS_BYTES: u64 = 64 << 10;
 /// The longest output that is read into memory.
 const MAX_OUTPUT_BYTES: u64 = 256 << 20;
-/// How much of the error output goes into a message.
-const MAX_ERROR_LINES: usize = 4;
-const MAX_LINE_BYTES: u64 = 16 << 10;
 /// The agent's variables that restic needs to reach a server.
 const INHERITED_VARIABLES: [&str; 9] = [
     "PATH",
@@ -75,6 +73,7 @@ pub struct Restic {
     /// Leads to the repository if it is a directory on another node.
     tunnel: Option<Tunnel>,
     directory: PathBuf,
+    scratch: Scratch,
     ca_file: Option<tempfile::NamedTempFile>,
     version: (u32, u32),
     node: String,
@@ -121,25 +120,20 @@ impl Restic {
         let version = version(node).await?;
         let directory = data.join(RESTIC_DIRECTORY);
 
-        let temporary = directory.join("tmp");
-        for path in [&directory, &temporary] {
-            images::files::create_private_dir(path).map_err(file_error(path))?;
-        }
-
-        let cache_directory = directory.join("cache");
-        let _ = agent_cluster::clock::blocking(move || cache::remove_old_snapshots(&cache_directory)).await;
+        let scratch = on_disk(&directory, Scratch::prepare).await?;
 
         let write = |pem: &String| {
-            let file = tempfile::NamedTempFile::new_in(&temporary)?;
+            let file = tempfile::NamedTempFile::new_in(&scratch.temporary)?;
             std::fs::write(&file, pem).map(|()| file)
         };
         let ca = Some(&repository.credentials.ca_certificate).filter(|pem| !pem.is_empty());
-        let ca_file = ca.map(write).transpose().map_err(file_error(&temporary))?;
+        let ca_file = ca.map(write).transpose().map_err(file_error(&scratch.temporary))?;
 
         Ok(Restic {
             repository,
             tunnel,
             directory,
+            scratch,
             ca_file,
             version,
             node: node.into(),
@@ -153,6 +147,9 @@ impl Restic {
         let mut command = Command::new(launcher[0]);
         command.args(&launcher[1..]).args(["--quiet", "--cleanup-cache"]);
 
+        if !self.scratch.has_space {
+            command.arg("--no-cache");
+        }
         if let Some(file) = &self.ca_file {
             command.arg("--cacert").arg(file.path());
         }
@@ -171,9 +168,7 @@ impl Restic {
         ];
 
         command.envs(variables.into_iter().filter(|(_, value)| !value.is_empty()));
-        command
-            .env("RESTIC_CACHE_DIR", self.directory.join("cache"))
-            .env("TMPDIR", self.directory.join("tmp"));
+        command.env("RESTIC_CACHE_DIR", &self.scratch.cache).env("TMPDIR", &self.scratch.temporary);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         sys::prepare(&mut command, format!("skein-{}", self.cluster));
 
@@ -459,110 +454,9 @@ async fn wait_until_stalled(pid: u32, period: Duration) {
     }
 }
 
-/// Newer versions retry this error for 15 minutes. restic prints only the server's text, which varies.
-fn is_missing_bucket(line: &str) -> bool {
-    let line = line.to_lowercase();
-    line.contains("stat: ")
-        && ["bucket does not exist", "bucket not found", "nosuchbucket"]
-            .iter()
-            .any(|text| line.contains(text))
-}
-
-/// The end of restic's error output.
-#[derive(Default)]
-struct ErrorOutput {
-    lines: VecDeque<String>,
-    /// Whether a file that still exists could not be read.
-    has_unreadable_file: bool,
-    /// Only for `restic check`.
-    findings: Option<check::Findings>,
-}
-
-impl ErrorOutput {
-    /// Breaks once it is pointless to let restic continue.
-    async fn read(&mut self, errors: ChildStderr) -> ControlFlow<()> {
-        let mut errors = BufReader::new(errors);
-        let mut line = Vec::new();
-        while let Ok(1..) = (&mut errors).take(MAX_LINE_BYTES).read_until(b'\n', &mut line).await {
-            let text = String::from_utf8_lossy(&line);
-            self.add(&text);
-
-            if text.starts_with("Stat(<config/") && is_missing_bucket(&text) {
-                return ControlFlow::Break(());
-            }
-            if let Some(findings) = &mut self.findings {
-                findings.add(text.trim())?;
-            }
-            line.clear();
-        }
-
-        ControlFlow::Continue(())
-    }
-
-    fn add(&mut self, line: &str) {
-        let json: Value = serde_json::from_str(line).unwrap_or_default();
-        let error = &json["error"];
-        let text = |value: &Value| value.as_str().map(String::from);
-        let line = if json["message_type"] == "error" {
-            // Older versions report the error's number, newer ones its text.
-            let number = error["Err"].as_i64().map(|number| io::Error::from_raw_os_error(number as i32));
-            let why = text(&error["message"]).or(number.map(|error| error.to_string())).unwrap_or_default();
-
-            let is_gone = why.ends_with("no such file or directory") || error["Err"] == nix::libc::ENOENT;
-            if is_gone || json["during"] == "scan" {
-                return;
-            }
-
-            self.has_unreadable_file = true;
-            format!("cannot read {}: {why}", text(&json["item"]).unwrap_or_default())
-        } else {
-            text(&json["message"]).unwrap_or_else(|| line.into())
-        };
-
-        // Older versions end some errors with a stack trace.
-        let is_trace = line.starts_with(['\t'])
-            || ["github.com/", "main.", "runtime."].iter().any(|start| line.starts_with(start));
-        let line: String =
-            line.trim().trim_start_matches("Fatal: ").replace('\n', " ").chars().take(400).collect();
-
-        if !is_trace && !line.is_empty() && !self.lines.contains(&line) {
-            self.lines.push_back(line);
-            self.lines.drain(..self.lines.len().saturating_sub(MAX_ERROR_LINES));
-        }
-    }
-
-    fn text(&mut self) -> String {
-        self.lines.make_contiguous().join(" ")
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_deleted_file_is_no_error_but_an_unreadable_one_is() {
-        let report = |error: &str| {
-            let mut messages = ErrorOutput::default();
-            messages.add(&format!(
-                r#"{{"message_type":"error","error":{error},"during":"archival","item":"v/a"}}"#
-            ));
-            (messages.has_unreadable_file, messages.text())
-        };
-        assert_eq!(report(r#"{"Op":"lstat","Path":"v/a","Err":2}"#), (false, String::new()));
-        assert_eq!(report(r#"{"message":"lstat v/a: no such file or directory"}"#), (false, String::new()));
-        assert_eq!(report(r#"{"Err":5}"#), (true, "cannot read v/a: Input/output error (os error 5)".into()));
-        assert!(report(r#"{"message":"read v/a: input/output error"}"#).0 && report("{}").0);
-    }
-
-    #[test]
-    fn only_the_end_of_a_long_error_output_is_kept() {
-        let mut messages = ErrorOutput::default();
-        for number in 0..100_000 {
-            messages.add(&format!("Fatal: {number}\n"));
-        }
-        assert_eq!(messages.text(), "99996 99997 99998 99999");
-    }
 
     #[tokio::test]
     async fn a_process_that_transfers_nothing_has_stalled() {
@@ -574,21 +468,5 @@ mod tests {
             () = wait_until_stalled(busy.id().unwrap(), period) => panic!("a busy process has not stalled"),
             () = wait_until_stalled(idle.id().unwrap(), 2 * period) => {}
         }
-    }
-
-    #[tokio::test]
-    async fn retries_for_a_missing_bucket_are_not_awaited() {
-        let script = "echo 'Stat(<config/>) returned error, retrying after 961ms: Stat: The specified bucket does not \
-                      exist' >&2; exec sleep 60";
-        let mut child = Command::new("sh")
-            .args(["-c", script])
-            .stderr(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()
-            .unwrap();
-
-        let mut output = ErrorOutput::default();
-        assert!(output.read(child.stderr.take().unwrap()).await.is_break());
-        assert!(is_missing_bucket(&output.text()));
     }
 }

@@ -108,7 +108,10 @@ impl Backups {
             Ok(Ok((0, _))) => return Ok(HookOutcome::Succeeded),
             Ok(Ok((code, output))) => {
                 let [stdout, stderr] = output.await;
-                format!("exit code {code}: {}", format!("{} {}", stderr.trim(), stdout.trim()).trim())
+                match format!("{} {}", stderr.trim(), stdout.trim()).trim() {
+                    "" => format!("exit code {code}"),
+                    text => format!("exit code {code}: {text}"),
+                }
             }
             Ok(Err(why)) => why,
             Err(_) => format!("it did not end within {:?}", hook.timeout),

@@ -133,5 +133,10 @@ impl Backups {
 }
 
 fn read_directories(record: &Path) -> io::Result<BTreeSet<PathBuf>> {
-    Ok(files::read_json(record)?.unwrap_or_default())
+    match std::fs::read(record) {
+        // A power cut can leave a new record incomplete, before any of its directories exists.
+        Ok(bytes) => Ok(serde_json::from_slice(&bytes).unwrap_or_default()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeSet::new()),
+        Err(error) => Err(error),
+    }
 }

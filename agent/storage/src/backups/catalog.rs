@@ -196,6 +196,18 @@ pub fn predecessors<'a>(snapshots: &'a [Snapshot], contents: &BackupContents) ->
     found
 }
 
+/// The claims that the same cluster has saved by themselves since this backup.
+pub fn claims_saved_after(snapshots: &[Snapshot], backup: &Snapshot) -> BTreeSet<String> {
+    let is_later =
+        |other: &&Snapshot| other.time > backup.time && other.tag("cluster") == backup.tag("cluster");
+    backups(snapshots)
+        .into_iter()
+        .filter(is_later)
+        .flat_map(|later| later.tag_values("volume"))
+        .map(String::from)
+        .collect()
+}
+
 /// The newest full backup, if all are of one cluster.
 pub fn newest_of_only_cluster(snapshots: &[Snapshot]) -> Result<&Snapshot, BackupError> {
     let full_backups = backups(snapshots).into_iter().filter(|backup| backup.scope() == Some(Scope::Cluster));

@@ -32,6 +32,7 @@ pub struct FetchedBackup {
     restic: Restic,
     repository: BackupRepository,
     manifest: Manifest,
+    claims_with_newer_copies: BTreeSet<String>,
     /// This machine's directory for volumes.
     volumes_directory: String,
     /// The data keys of the backed-up cluster.
@@ -69,7 +70,16 @@ pub async fn fetch(
     let keys =
         from_json(&Zeroizing::new(restic.split_file(&manifest.state, catalog::STATE_KIND, state).await?))?;
     let volumes_directory = config.data.join("volumes").to_string_lossy().into_owned();
-    Ok(FetchedBackup { restic, repository: request.repository, manifest, volumes_directory, keys })
+    let claims_with_newer_copies = catalog::claims_saved_after(&snapshots, backup);
+
+    Ok(FetchedBackup {
+        restic,
+        repository: request.repository,
+        manifest,
+        claims_with_newer_copies,
+        volumes_directory,
+        keys,
+    })
 }
 
 impl FetchedBackup {
@@ -106,6 +116,10 @@ impl FetchedBackup {
         let left_out =
             contents.left_out.iter().map(|line| format!("the backup leaves out the volume {line}"));
         let mut warnings: Vec<String> = contents.problems().into_iter().chain(left_out).collect();
+
+        for claim in &self.claims_with_newer_copies {
+            warnings.push(format!("volume {claim} has a newer backup of its own: to use that, run 'skein volume restore' afterwards"));
+        }
 
         for saved in &contents.volumes {
             let copy = saved.copy.as_ref();

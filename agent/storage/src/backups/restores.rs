@@ -39,9 +39,20 @@ struct Source {
     copy: VolumeCopy,
     /// The PersistentVolume, then the claim.
     objects: [Value; 2],
+    /// The names of the claims that were copied in the same pause.
+    paused_together: Vec<String>,
 }
 
 impl Source {
+    /// A database's volumes fit together only if all of them are restored.
+    fn mismatch_warning(&self, name: &str, requested: &[String]) -> Option<String> {
+        let omitted = self.paused_together.iter().find(|other| !requested.contains(other))?;
+        Some(format!(
+            "volume {omitted} was saved at the same instant as {name}, and is not restored. If they must match, name them together: {}",
+            self.paused_together.join(" ")
+        ))
+    }
+
     fn is_replicated(&self) -> bool {
         let volume = Object(self.objects[0].clone());
         replication::is_replicated(&volume) || Interim::of(&volume).is_some()
@@ -114,6 +125,9 @@ impl Backups {
             };
             let source = find_source(&restic, manifest_snapshot, &label).await?;
             result.warnings.extend(consistency_warning(&label, &source.backup, &source.copy));
+            if from.is_none() {
+                result.warnings.extend(source.mismatch_warning(name, &claims));
+            }
 
             let claim = store::get(&view, PersistentVolumeClaim::KIND, &namespace, name);
             let is_bound = |claim: &Object| !PersistentVolumeClaim::of(claim).spec().volume_name().is_empty();
@@ -204,19 +218,31 @@ async fn find_source(restic: &Restic, backup: Option<&Snapshot>, label: &str) ->
     };
 
     let Manifest { contents, mut objects, .. } = super::read_manifest(restic, backup).await?;
-    let copies = contents.volumes.into_iter().filter(|volume| volume.claim == label && volume.copy.is_some());
+    let copies = contents.volumes.iter().filter(|volume| volume.claim == label && volume.copy.is_some());
 
     // A released volume has the name of its former claim, which may have been created again.
     let found =
         copies.max_by_key(|volume| objects.get(&volume.name).is_some_and(|[_, claim]| claim.is_object()));
-    let Some(BackupVolume { name, node, copy: Some(copy), .. }) = found else {
+    let Some(BackupVolume { name, node, copy: Some(copy), .. }) = found.cloned() else {
         let id = contents.id;
         let why =
             format!("backup {id} has no copy of the volume {label:.320}: see 'skein backup inspect {id}'");
         return Err(BackupError::Invalid(why));
     };
 
-    Ok(Source { backup: contents.id, node, copy, objects: objects.remove(&name).unwrap_or_default() })
+    let is_same_pause =
+        |other: &VolumeCopy| other.consistency == Some(Consistency::Instant) && other.time == copy.time;
+    let together = contents.volumes.iter().filter(|volume| volume.copy.as_ref().is_some_and(is_same_pause));
+    let paused_together =
+        together.filter_map(|volume| Some(volume.claim.split_once('/')?.1.into())).collect();
+
+    Ok(Source {
+        backup: contents.id,
+        node,
+        copy,
+        objects: objects.remove(&name).unwrap_or_default(),
+        paused_together,
+    })
 }
 
 /// Fails if the claim has a replicated volume that is too small for the source's data.

@@ -198,7 +198,12 @@ impl Backup {
                 }
             }
             Backup::Disable => {
+                let status = client.fetch::<BackupStatus>(&Endpoint::BackupStatus.path()).await;
                 client.delete::<Value>(&Endpoint::DisableBackups.path()).await?;
+
+                if let Ok(status) = status {
+                    report::warn_of_forgotten_settings(&status);
+                }
                 println!("Backups are disabled. The repository is unchanged.");
             }
             Backup::Status { output } => {
@@ -334,7 +339,15 @@ async fn await_backup(client: &Client, id: &str) -> Result<ExitCode, CommandErro
     let has_ended = |status: &BackupStatus| {
         ![&status.queued, &status.queued_volume_backup, &status.running].contains(&&Some(id.to_string()))
     };
-    let BackupStatus { last, last_volume_backup, .. } = wait_for(client, has_ended).await?;
+    let BackupStatus { last, last_volume_backup, repository, check, .. } =
+        wait_for(client, has_ended).await?;
+    if repository.is_none() {
+        return Err(CommandError::Failed(format!("backups were disabled during backup {id}")));
+    }
+    if check.damage.is_some() {
+        output::warn("the repository is damaged, so this backup may not restore: see 'skein backup status'");
+    }
+
     let Some(run) = last.into_iter().chain(last_volume_backup).find(|run| run.id == id) else {
         return Err(CommandError::Failed(format!(
             "the result of backup {id} is unknown: see 'skein backup ls'"

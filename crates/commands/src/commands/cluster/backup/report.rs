@@ -74,6 +74,25 @@ pub fn print_consistency(changed: &[String], tolerated: &[String]) {
     }
 }
 
+/// With the defaults, the next backup to the same repository would remove what these settings have kept.
+pub fn warn_of_forgotten_settings(status: &BackupStatus) {
+    let Some(policy) = status.policy.filter(|_| status.repository.is_some()) else { return };
+    let BackupRetention { daily, weekly, monthly } = policy.retention;
+
+    let mut flags = vec![format!("--keep {}", status.keep)];
+    for (period, count) in [("daily", daily), ("weekly", weekly), ("monthly", monthly)] {
+        if count > 0 {
+            flags.push(format!("--keep-{period} {count}"));
+        }
+    }
+    flags.extend(policy.max_pause_ms.map(|limit| format!("--max-pause {}s", limit.div_ceil(1000))));
+
+    output::warn(&format!(
+        "the settings are forgotten too. To keep the same backups, configure the repository again with: {}",
+        flags.join(" ")
+    ));
+}
+
 pub fn check_failure(check: &RepositoryCheck) -> String {
     format!(
         "the repository could not be checked: {}",

@@ -95,7 +95,7 @@ docs: ## Build the manual into a searchable site: target/site/index.html
 	@scripts/docs.sh
 
 bench: ## Measure start, scale and failover times of the release binary (needs root; PROFILE=perf measures the profiling build; ARGS=api compares the API with kube-apiserver, ARGS=compose Compose with Docker, ARGS=swarm the cluster with Docker's swarm mode, ARGS=volumes moves with rsync)
-	@$(SETUP_CLUSTER) $(if $(filter api,$(firstword $(ARGS))),bench-api,bench-net) $(if $(filter compose,$(ARGS)),bench-compose) $(if $(filter swarm,$(ARGS)),bench-swarm) $(if $(filter volumes,$(ARGS)),bench-volumes)
+	@$(SETUP_CLUSTER) $(if $(filter api,$(firstword $(ARGS))),bench-api,bench-net) $(if $(filter compose,$(ARGS)),bench-compose) $(if $(filter swarm,$(ARGS)),bench-swarm) $(if $(filter volumes,$(ARGS)),bench-volumes) $(if $(filter backups,$(ARGS)),bench-backups)
 	$(BENCH) $(ARGS)
 
 bench-store: ## Benchmark the store against Debian's etcd with the same disk, syncs and TLS (needs root; ARGS: writes reads local memory kills restart observers ours, and client counts; SKEIN_OTHER=PATH compares with another skein build instead)

@@ -53,12 +53,12 @@ upgrade_stage ab0409d 5 "cluster version 4"
 upgrade_stage 469c8bf 10 "0.2.0"
 upgrade_stage d64dd23 10 "0.3.0"
 
-test_stage postgres 5 "" "PostgreSQL loses no commit under faults" 'test(/^workloads::postgres::/)'
+test_stage postgres 10 "" "PostgreSQL loses no commit under faults, and its backups restore" 'test(/^workloads::postgres::/)'
 test_stage nginx 5 "" "nginx under load, through a rollout, a liveness kill and drains" 'test(/^workloads::termination::nginx::/)'
 test_stage programs 15 setup-programs "Third-party programs, such as Helm, Traefik, BIND and Prometheus" 'test(/^programs::/)'
 test_stage sabotage 3 "" "The chaos checkers fail when they are sabotaged" 'test(sabotage_fails)'
 # Keep this below the others of its kind.
-test_stage waits 13 "" "All other slow tests, such as key rotation under faults and 257 nodes" "$unselected_tests"
+test_stage waits 16 "" "All other slow tests, such as key rotation under faults and 257 nodes" "$unselected_tests"
 
 stage chaos 6 package "The store's consistency under faults" 'make chaos-store PROFILE=dist SECONDS=300'
 stage chaos-cluster 22 package "Workloads, images, fencing and networks under faults" 'make chaos PROFILE=dist MINUTES=20 SEED=$seed'
@@ -98,6 +98,8 @@ stage vm-replicated-health 15 package "Replicated volumes: damage, lasting fault
 stage vm-replicated-checks 15 package "Replicated volumes: an upgrade from 0.3.0, verification, full and hanging disks" \
     'make vm-replicated ARGS="upgrade verify disks --system minimal-13"'
 stage vm-replicated-commands 15 package "Replicated volumes: commands and maintenance" 'make vm-replicated ARGS="commands maintenance"'
+stage vm-replicated-backups 25 package "Backups of PostgreSQL under load, and restores of replicated volumes" \
+    'make vm-replicated ARGS="restores backups --system minimal-13"'
 stage vm-replicated-stack 10 package "Replicated volumes: a stack" 'make vm-replicated ARGS="stack --system debian-12"'
 stage vm-replicated-systemd 10 package "Replicated volumes: upgrade and shutdown" 'make vm-replicated ARGS=systemd'
 stage vm-replicated-rest 20 package "Replicated volumes: scale, speed and lifecycle" 'make vm-replicated ARGS="many large speed lifecycle"'

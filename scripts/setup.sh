@@ -16,6 +16,7 @@
 #   bench-compose   Docker's daemon and Compose (needs micromamba)
 #   bench-swarm     Debian 13's Docker daemon, unpacked into .cache
 #   bench-volumes   rsync and OpenSSH
+#   bench-backups   restic and rsync
 #   bench-net       iperf3, dnsperf, unbound, wrk and nginx
 #   package         cargo-deb
 #   amd64, arm64    a cross toolchain for that architecture, unless it is this machine's

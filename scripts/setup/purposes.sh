@@ -3,8 +3,8 @@
 #
 # The caller sets `purposes`, `build` and `install`.
 
-PURPOSES=(demo soak test check lint console bench bench-api bench-compose bench-swarm bench-volumes bench-net package amd64 arm64 vm vm-arm64
-    vm-replicated clients parity parity-docker programs fuzz docs)
+PURPOSES=(demo soak test check lint console bench bench-api bench-compose bench-swarm bench-volumes bench-backups bench-net package amd64 arm64 vm
+    vm-arm64 vm-replicated clients parity parity-docker programs fuzz docs)
 OLDEST_NODE=18.18
 
 validate_purposes() {
@@ -183,6 +183,12 @@ needs_of() {
             needs_of_nodes
             need_program ssh openssh-client
             need /usr/sbin/sshd openssh-server any_exists /usr/sbin/sshd
+            need_program rsync
+            ;;
+        bench-backups)
+            needs_of_nodes
+            need_program debootstrap # the image of PostgreSQL
+            need_program restic
             need_program rsync
             ;;
         bench-net)

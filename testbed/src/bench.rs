@@ -2,6 +2,7 @@
 //! results and enforce no thresholds.
 
 pub(crate) mod api;
+mod backups;
 mod builds;
 mod changes;
 mod compose;
@@ -47,6 +48,7 @@ const STANDALONE_BENCHMARKS: &[(&str, Benchmark)] = &[
     ("swarm", swarm::compare),
     ("distant", distant::run),
     ("changes", changes::run),
+    ("backups", backups::run),
 ];
 
 /// The list of benchmarks, as shown to the user.
@@ -66,6 +68,7 @@ pub const HELP: &str = "Benchmarks:
   distant    false failures in ten minutes at 80 ms round trips and 1 % loss, and failover; runs only when named
   compose    'compose up -d' and 'down' of ten services, compared with dockerd; runs only when named
   swarm      deploy, scale, update, failover and memory, compared with Docker's swarm mode; runs only when named
+  backups    how long a backup pauses PostgreSQL with 1 GB under pgbench, compared with rsync; runs only when named
   changes    CPU time per agent for one change in small and large clusters; runs only when named.
              After it: endpoints, ingresses, routes, policies or memory for those rows, and a NUMBER that divides the sizes
   fifty      fifty agents: time to form, idle cost and connections of a node, failover; runs only when named first.

@@ -50,7 +50,7 @@ pub fn run(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError>
     Ok(())
 }
 
-fn shell(cluster: &Cluster, index: usize, line: &str) -> Result<String, BenchError> {
+pub(super) fn shell(cluster: &Cluster, index: usize, line: &str) -> Result<String, BenchError> {
     Ok(cluster.host(index).command(["sh", "-ec", line]).timeout(TIMEOUT).run_ok()?)
 }
 

@@ -282,10 +282,15 @@ maintain_volume_move() {
 
 maintain_backup() {
     echo soak-backup-password >"$directory/password"
-    skein backup configure --repository /srv/backups --password-file "$directory/password" --every off --keep 1
+    skein backup configure --repository /srv/backups --password-file "$directory/password" --every off --keep 1 --max-pause 10s
 
     create_volume
+    skein run --detach --name "$name" --volume "$name:/data" small:1 sleep 600
     skein backup create
+    skein backup create --volume "$name"
+    skein backup check
+    skein rm --force "$name"
+
     skein run --rm --volume "$name:/data" small:1 busybox rm /data/file
     eventually skein volume restore "$name" --yes
     check_and_remove_volume

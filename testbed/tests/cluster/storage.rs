@@ -1,5 +1,6 @@
 //! Volumes and their backups.
 
+pub mod backup_pauses;
 pub mod backups;
 pub mod durability;
 pub mod nfs;

@@ -1,6 +1,7 @@
 //! The cluster fixture, the case runner, and the helpers that several areas share.
 
 pub mod api_client;
+pub mod backup_steps;
 pub mod cases;
 pub mod disks;
 pub mod faults;

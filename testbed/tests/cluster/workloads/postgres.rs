@@ -1,5 +1,7 @@
 //! The README's example and a real PostgreSQL, through a short partition, a node kill and a drain.
 
+mod backups;
+
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};

@@ -30,8 +30,8 @@ def load_image(machines: Machines) -> None:
         machines.shell(machines.nodes[0], "skein image load", database_image.build(), seconds=600)
 
 
-def deploy(machines: Machines, storage_class: str = "replicated") -> str:
-    """Returns the name of the claim."""
+def deploy(machines: Machines, storage_class: str = "replicated", name: str = NAME, wal_class: str | None = None) -> str:
+    """Returns the name of the claim. With `wal_class`, the WAL has a claim of its own."""
     load_image(machines)
 
     container = {
@@ -39,7 +39,8 @@ def deploy(machines: Machines, storage_class: str = "replicated") -> str:
         "ports": [{"containerPort": 5432}],
         "env": [{"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}],
     }
-    return create_workload(machines, NAME, container, SIZE_MIB, NODE_PORT, storage_class)
+    classes = {"data": storage_class, "wal": wal_class} if wal_class else {"data": storage_class}
+    return create_workload(machines, name, container, SIZE_MIB, NODE_PORT, classes)
 
 
 class Session:

@@ -15,6 +15,7 @@ from machines import check
 NAME = "testbed-postgres:1"
 NGINX = Path("/usr/sbin/nginx")
 USER_ID = 65534
+AS_USER = ["setpriv", f"--reuid={USER_ID}", f"--regid={USER_ID}", "--clear-groups"]
 SETTINGS = """listen_addresses = '*'
 unix_socket_directories = ''
 shared_buffers = 16MB
@@ -29,6 +30,11 @@ ENTRYPOINT = """#!/bin/sh -e
 if [ ! -d "$PGDATA" ]; then
     mkdir -p "$PGDATA.new"
     tar -C "$PGDATA.new" -xf /database.tar
+    if [ -d /wal ]; then
+        mv "$PGDATA.new/pg_wal" /wal/
+        ln -s /wal/pg_wal "$PGDATA.new/"
+        sync -f /wal
+    fi
     sync -f "$PGDATA.new"
     mv "$PGDATA.new" "$PGDATA"
     sync "${PGDATA%/*}"
@@ -79,9 +85,8 @@ def add_programs(root: Path, programs: Path) -> None:
 def add_database(root: Path, programs: Path, data: Path) -> None:
     data.mkdir()
     shutil.chown(data, USER_ID, USER_ID)
-    as_user = ["setpriv", f"--reuid={USER_ID}", f"--regid={USER_ID}", "--clear-groups"]
     options = ["--no-sync", "--auth=trust", "--username=postgres", "--no-locale", "--data-checksums", "--wal-segsize=4"]
-    run(*as_user, programs / "initdb", *options, data)
+    run(*AS_USER, programs / "initdb", *options, data)
 
     (data / "pg_hba.conf").write_text("host all all all trust\n")
     (data / "postgresql.conf").write_text(SETTINGS)

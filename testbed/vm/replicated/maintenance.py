@@ -1,11 +1,10 @@
 """The section `maintenance`: reports, a drain, a backup, a forced promotion and a reset, under one volume."""
 
 import re
-import shutil
-from pathlib import Path
 
-from machines import LONG_TIMEOUT, Machines, check, in_parallel, require, until
+from machines import LONG_TIMEOUT, Machines, check, require, until
 from replicas import Volume, check_identical, data_file, read_volume, third_node, until_healthy
+from repository import install_restic
 from writer import Writer
 
 SIZE_MIB = 32
@@ -55,8 +54,7 @@ def report_and_drain(machines: Machines, writer: Writer) -> None:
 
 
 def back_up_and_restore(machines: Machines, writer: Writer) -> None:
-    restic = Path(shutil.which("restic") or "restic")
-    in_parallel(lambda node: machines.install(node, restic), machines.nodes)
+    install_restic(machines)
 
     before = until_healthy(machines, writer.claim)
     configure = "echo password >/tmp/password; skein backup configure --repository /srv/backup --password-file /tmp/password --every off"

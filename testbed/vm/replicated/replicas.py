@@ -134,23 +134,21 @@ def check_writes_are_durable(machines: Machines, volume: Volume) -> None:
         check(direct_io == "1", f"the loop device on {node} has direct I/O set to {direct_io!r}")
 
 
-def create_workload(
-    machines: Machines, name: str, container: Json, size_mib: int, node_port: int, storage_class: str = "replicated"
-) -> str:
-    """Creates a StatefulSet with a claim at /data, and a NodePort for its first port. Returns the claim's name."""
+def create_workload(machines: Machines, name: str, container: Json, size_mib: int, node_port: int, classes: dict[str, str]) -> str:
+    """Creates a StatefulSet with a claim at /KEY for each of `classes`, and a NodePort for its first port. Returns the claim at /data."""
     labels = {"app": name}
     preference = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [machines.nodes[1]]}]}
     pod = {
         "terminationGracePeriodSeconds": 5,
         "affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "preference": preference}]}},
-        "containers": [{"name": name, "volumeMounts": [{"name": "data", "mountPath": "/data"}], **container}],
+        "containers": [{"name": name, "volumeMounts": [{"name": key, "mountPath": f"/{key}"} for key in classes], **container}],
     }
-    claim = {"storageClassName": storage_class, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": f"{size_mib}Mi"}}}
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": f"{size_mib}Mi"}}}
     stateful_set = {
         "serviceName": name,
         "selector": {"matchLabels": labels},
         "template": {"metadata": {"labels": labels}, "spec": pod},
-        "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
+        "volumeClaimTemplates": [{"metadata": {"name": key}, "spec": {"storageClassName": classes[key], **claim}} for key in classes],
     }
     service = {"type": "NodePort", "selector": labels, "ports": [{"port": container["ports"][0]["containerPort"], "nodePort": node_port}]}
 

@@ -16,6 +16,7 @@ import traceback
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import backups
 import commands
 import disks
 import evidence
@@ -24,6 +25,7 @@ import flushes
 import health
 import lifecycle
 import maintenance
+import restores
 import scale
 import sharing
 import speed
@@ -51,6 +53,8 @@ SECTIONS = [
     "commands",
     "stack",
     "maintenance",
+    "restores",
+    "backups",
     "lifecycle",
 ]
 SYSTEMS = ["minimal", "minimal-13", "minimal-unstable", "debian-12"]
@@ -73,6 +77,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--kind", action="append", choices=faults.KINDS, metavar="KIND", help=f"only these faults: {', '.join(faults.KINDS)}"
     )
+    parser.add_argument("--backups", type=int, default=20, metavar="COUNT", help="the number of backups (default: 20)")
     # Three emulated machines on two cores pause often, and may be declared dead for that.
     parser.add_argument("--timeout-factor", type=int, default=3, metavar="FACTOR", help="of failure detection (default: 3)")
     parser.add_argument("--system", choices=SYSTEMS, default="minimal", help="of the machines (default: minimal)")
@@ -89,6 +94,8 @@ def parse_arguments() -> argparse.Namespace:
     for section in arguments.sections[1:] if arguments.upgrades else arguments.sections:
         if section not in SECTIONS and arguments.sections != [SYSTEMD_SECTION]:
             parser.error(f"invalid section '{section}': choose {sections_help}")
+    if arguments.backups < 1:
+        parser.error("--backups must be at least 1")
     if arguments.faults < 1:
         parser.error("--faults must be at least 1")
     if not 1 <= arguments.first_fault <= arguments.faults:
@@ -142,6 +149,8 @@ def run_sections(machines: Machines, arguments: argparse.Namespace) -> None:
         "commands": commands.run,
         "stack": stack.run,
         "maintenance": maintenance.run,
+        "restores": restores.run,
+        "backups": lambda machines: backups.run(machines, arguments.backups),
         "lifecycle": lifecycle.run,
         SYSTEMD_SECTION: systemd.run,
         UPGRADE_SECTION: lambda machines: upgrade.run(machines, SKEIN),

@@ -73,4 +73,4 @@ class Writer(LineClient):
             "command": ["busybox", "nc", "-ll", "-p", "80", "-e", "sh", "-c", HANDLER],
             "ports": [{"containerPort": 80}],
         }
-        self.claim = create_workload(machines, f"writer{number}", container, size_mib, self.port, storage_class)
+        self.claim = create_workload(machines, f"writer{number}", container, size_mib, self.port, {"data": storage_class})

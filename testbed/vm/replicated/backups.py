@@ -20,7 +20,8 @@ from writer import IMAGE
 
 DATA_CLAIM = "data-postgres-0"
 WAL_CLAIM = "wal-postgres-0"
-TRANSACTIONS_PER_SECOND = 10
+# More saturates an emulated node, on which restic has the lowest priority.
+TRANSACTIONS_PER_SECOND = 3
 # Well below the limit of a pause, which would thaw the pod anyway.
 THAW_TIMEOUT = 15
 # A pause can be shorter than the start of an emulated process, so this polls with builtins.

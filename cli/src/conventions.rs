@@ -34,8 +34,15 @@ const TEST_FLAGS: [&str; 2] = ["certificate-lifetime-s", "compare-states-s"];
 /// A bare number in another unit than the user meant would delete images or backups.
 const NEEDING_A_UNIT: [&str; 2] = ["unused-for", "keep-pulled"];
 /// These keep their text, which `api::duration::parse` reads later. The schedules of backups need a unit too.
-const PARSED_LATER: [&str; 5] =
-    ["every", "health-interval", "health-timeout", "health-start-period", "health-start-interval"];
+const PARSED_LATER: [&str; 7] = [
+    "every",
+    "check-every",
+    "max-pause",
+    "health-interval",
+    "health-timeout",
+    "health-start-period",
+    "health-start-interval",
+];
 
 /// The commands that can be run, each with its words after `skein`.
 fn runnable_commands() -> Vec<(String, Command)> {

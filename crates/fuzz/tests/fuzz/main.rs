@@ -346,6 +346,7 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
     ("raft-store/src/codec.rs", 2, Ok("command")),
     ("crates/runtime/src/shim/operation.rs", 1, Err("any JSON, from the OCI runtime of this machine")),
     ("crates/runtime/src/shim/protocol.rs", 1, Ok("shim-message")),
+    ("agent/storage/src/backups/jobs/staging.rs", 1, Err("serde_json reads the agent's own list of paths")),
 ];
 
 /// A file's code without its tests.

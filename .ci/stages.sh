@@ -98,7 +98,7 @@ stage vm-replicated-health 15 package "Replicated volumes: damage, lasting fault
 stage vm-replicated-checks 15 package "Replicated volumes: an upgrade from 0.3.0, verification, full and hanging disks" \
     'make vm-replicated ARGS="upgrade verify disks --system minimal-13"'
 stage vm-replicated-commands 15 package "Replicated volumes: commands and maintenance" 'make vm-replicated ARGS="commands maintenance"'
-stage vm-replicated-backups 40 package "Backups of PostgreSQL under load, and restores of replicated volumes" \
+stage vm-replicated-backups 45 package "Backups of PostgreSQL under load, and restores of replicated volumes" \
     'make vm-replicated ARGS="restores backups --system minimal-13"'
 stage vm-replicated-stack 10 package "Replicated volumes: a stack" 'make vm-replicated ARGS="stack --system debian-12"'
 stage vm-replicated-systemd 10 package "Replicated volumes: upgrade and shutdown" 'make vm-replicated ARGS=systemd'

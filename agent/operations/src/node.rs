@@ -27,6 +27,8 @@ use agent_members::members::node_settings::MEASURED_RESOURCES;
 use agent_network::network::FabricHandle;
 use agent_network::network::ingress_state::{IngressState, Listening};
 use agent_network::network::paths::{Paths, tracker};
+use agent_pods::pods::devices::{DeviceStatus, Devices};
+use api::devices::{FILES_INVALID, Inventory};
 use api::network::PUBLISHED_ON;
 use api::typed::{ConditionStatus, Node, NodeCondition};
 use api::{Object, keys};
@@ -59,12 +61,16 @@ const STORE_DISK_HANGS: &str = "StoreDiskHangs";
 /// The maximum number of pods on a node (Kubernetes' default).
 const MAX_PODS: u32 = 110;
 
+/// The most invalid CDI files that the condition names. The log has all of them.
+const MAX_DEVICE_PROBLEMS: usize = 5;
+
 /// The sources of the Node object's status.
 pub struct StatusSources {
     pub cluster: Arc<Cluster>,
     pub fabric: FabricHandle,
     pub paths: Paths,
     pub ingress: IngressState,
+    pub devices: Arc<Devices>,
     /// The port at which this node is scraped, once that is known.
     pub kubelet_port: watch::Receiver<Option<u16>>,
     pub is_store_disk_low: watch::Receiver<bool>,
@@ -94,6 +100,7 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
     let mut has_disk_hung = disk_hangs::watch(cluster.clone());
     let mut shutdown = sources.lifecycle.shutdown.subscribe();
     let mut ingress = sources.ingress.subscribe();
+    let mut devices = sources.devices.subscribe();
     let mut kubelet_port = sources.kubelet_port.clone();
     let mut broken_paths = sources.paths.broken_paths.clone();
     let mut clock_suspicion = cluster.clock_suspicion.subscribe();
@@ -131,6 +138,7 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
             _ = shortage.changed() => {}
             _ = shutdown.changed() => {}
             _ = ingress.changed() => {}
+            _ = devices.changed() => {}
             Ok(()) = kubelet_port.changed() => {}
             _ = broken_paths.changed() => {}
             _ = clock_suspicion.changed() => {}
@@ -215,6 +223,9 @@ fn with_current_status(sources: &StatusSources, node: &Object, problems: &Proble
         updated_node.set_label(label, api::ARCHITECTURE);
     }
 
+    if let Some(devices) = sources.devices.status(node) {
+        set_devices(&mut updated_node, &devices);
+    }
     set_capacity(&mut updated_node, capacity(&cluster.config));
 
     let mut edit = Node::edit(&mut updated_node);
@@ -446,6 +457,24 @@ fn set_network_conditions(node: &mut Object, conditions: &[Condition], rules_fai
         blocked_messages => {
             set_condition(node, NETWORK_BLOCKED, "True", "ForeignFirewall", &blocked_messages.join("; "))
         }
+    }
+}
+
+/// Each kind of CDI device is an extended resource.
+fn set_devices(node: &mut Object, DeviceStatus { inventory, problems }: &DeviceStatus) {
+    for kind in Inventory::of(node).0.keys().filter(|kind| !inventory.has_kind(kind)) {
+        Node::edit(node).status().capacity().key(kind).remove();
+    }
+    for (kind, devices) in &inventory.0 {
+        Node::edit(node).status().capacity().key(kind).set_json(json!(devices.len().to_string()));
+    }
+    inventory.store(node);
+
+    if !problems.is_empty() {
+        let message = problems[..problems.len().min(MAX_DEVICE_PROBLEMS)].join("; ");
+        set_condition(node, FILES_INVALID, "True", "InvalidFile", &message);
+    } else if has_condition(node, FILES_INVALID) {
+        set_condition(node, FILES_INVALID, "False", "FilesValid", "all CDI files are valid");
     }
 }
 

@@ -7,6 +7,7 @@ pub mod addresses;
 mod allocations;
 pub mod claims;
 mod dependencies;
+pub mod devices;
 mod environment;
 pub mod fencing;
 pub(crate) mod host_ports;
@@ -56,6 +57,7 @@ use tokio::sync::watch;
 use tracing::{Instrument, debug_span, info};
 
 use crate::pods::addresses::Addresses;
+use crate::pods::devices::Devices;
 use crate::pods::fencing::Fencing;
 use shared::Shared;
 use without_quorum::Situation;
@@ -73,6 +75,7 @@ pub struct PodHost {
     pub runtime: Arc<Runtime>,
     pub fabric: FabricHandle,
     pub addresses: Arc<Addresses>,
+    pub devices: Arc<Devices>,
     pub fencing: Arc<Fencing>,
     pub lifecycle: Lifecycle,
 }
@@ -88,6 +91,9 @@ struct Worker {
 
 /// Runs the node's pods until the process ends.
 pub async fn run(host: Arc<PodHost>, mut events: Events) {
+    host.devices.restore().await;
+    spawn(host.devices.clone().scan());
+
     let shared = Arc::new(Shared::new(host.cluster.config.max_pod_starts));
     let worker = Worker {
         cluster: host.cluster.clone(),
@@ -98,6 +104,7 @@ pub async fn run(host: Arc<PodHost>, mut events: Events) {
     };
 
     let mut fencing = host.fencing.state.subscribe();
+    let mut devices = host.devices.subscribe();
     let mut shutdown = host.lifecycle.shutdown.subscribe();
     let mut worker_loop = pin!(worker.run());
     loop {
@@ -107,6 +114,7 @@ pub async fn run(host: Arc<PodHost>, mut events: Events) {
                 None => return,
             },
             _ = shutdown.changed() => shared.wake_all(),
+            _ = devices.changed() => shared.wake_all(),
             _ = fencing.changed() => shared.wake_all(),
             () = &mut worker_loop => return,
         }

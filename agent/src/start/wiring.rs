@@ -6,6 +6,7 @@ use agent_cluster::clock::comparison::Comparison;
 use agent_cluster::clock::{self, spawn};
 use agent_cluster::cluster::Cluster;
 use agent_cluster::config::{Config, VAR_LOG};
+use agent_cluster::identity::address_choice::Choice;
 use agent_cluster::identity::credential::Credential;
 use agent_cluster::identity::roster::Roster;
 use agent_cluster::identity::stores::Stores;
@@ -111,6 +112,7 @@ pub(super) async fn start(
     let clock_suspicion = watch::Sender::new(None);
     let cluster = Arc::new(Cluster {
         config: config.clone(),
+        address_choice: watch::Sender::new(Choice::load(&config.data, identity.local_ip())),
         identity,
         roster,
         mesh,
@@ -156,11 +158,13 @@ pub(super) async fn start(
         manager: None,
     };
 
+    let runtime = Arc::new(runtime);
     let host = Arc::new(PodHost {
         cluster: cluster.clone(),
         images: Arc::new(Images::new(cluster.clone(), objects.clone(), runtime.images().clone())),
         objects,
-        runtime: Arc::new(runtime),
+        devices: Arc::new(pods::devices::Devices::new(cluster.clone(), runtime.clone())),
+        runtime,
         fabric: network::start(network, sources),
         addresses: Arc::new(addresses),
         fencing: Arc::default(),
@@ -254,6 +258,7 @@ fn start_node(
         fabric: fabric.clone(),
         paths: paths.clone(),
         ingress: ingress.clone(),
+        devices: host.devices.clone(),
         kubelet_port,
         is_store_disk_low: disks::store_space::watch(cluster.config.data.clone()),
         lifecycle: lifecycle.clone(),

@@ -58,13 +58,13 @@ pub const STORAGE_EVICTION: &str = "skein.dev/storage-eviction";
 pub const ANONYMOUS_PREFIX: &str = "anonymous-";
 
 /// Parses an annotation that holds JSON. A missing one is the default.
-fn read_annotation<T: DeserializeOwned + Default>(pod: &Object, name: &str) -> Result<T, String> {
+pub(crate) fn read_annotation<T: DeserializeOwned + Default>(pod: &Object, name: &str) -> Result<T, String> {
     let parsed = pod.annotation(name).map(serde_json::from_str).transpose();
     parsed.map(Option::unwrap_or_default).map_err(|error| format!("invalid annotation {name}: {error}"))
 }
 
 /// The default is not stored.
-fn write_annotation<T: Serialize + Default + PartialEq>(pod: &mut Object, name: &str, value: &T) {
+pub(crate) fn write_annotation<T: Serialize + Default + PartialEq>(pod: &mut Object, name: &str, value: &T) {
     if *value != T::default() {
         pod.set_annotation(name, &json!(value).to_string());
     } else {

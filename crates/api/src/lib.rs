@@ -16,6 +16,7 @@ pub mod cron;
 pub mod decode;
 pub mod defaults;
 pub mod definitions;
+pub mod devices;
 pub mod discovery;
 pub mod dns;
 pub mod document;

@@ -47,6 +47,8 @@ pub struct Load {
     pub pods: i64,
     pub ports: BTreeMap<HostPort, u32>,
     pub extended: BTreeMap<String, i64>,
+    /// The number of pods that select each CDI device, by its kind and name.
+    pub named_devices: BTreeMap<(String, String), i64>,
 }
 
 impl Load {
@@ -78,6 +80,13 @@ impl Load {
         for (name, amount) in &pod.extended_requests {
             *self.extended.entry(name.clone()).or_default() += sign * amount;
         }
+
+        for (kind, names) in &pod.cdi_devices {
+            for name in names {
+                *self.named_devices.entry((kind.clone(), name.clone())).or_default() += sign;
+            }
+        }
+        self.named_devices.retain(|_, count| *count > 0);
     }
 }
 

@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::Object;
+use api::containers::process::Process;
+use api::devices::Selection;
 use api::quantity::Quantity;
 use api::resources::{self, Section};
 use api::typed::ConditionStatus::True;
@@ -76,8 +78,9 @@ pub struct PodInfo {
     pub controller: Option<Uid>,
     pub requests: Requests,
     pub host_ports: Vec<HostPort>,
-    /// Requests other than CPU and memory, such as `nvidia.com/gpu`, in whole units.
+    /// Requests other than CPU and memory, such as `nvidia.com/gpu`, in whole units. Excludes devices that it names.
     pub extended_requests: Vec<(String, i64)>,
+    pub cdi_devices: Selection,
     /// Its PersistentVolumeClaims, each once.
     pub claims: Vec<ObjectKey>,
     /// Pods of one group are spread over the nodes. A group is the pods of one controller, or else those with equal labels.
@@ -111,6 +114,7 @@ impl PodInfo {
             _ => PodPhase::Pending,
         };
 
+        let cdi_devices = Process::of(pod).unwrap_or_default().cdi_devices;
         let mut info = PodInfo {
             name: pod.name().into(),
             uid: Uid::new(pod.uid()),
@@ -123,7 +127,8 @@ impl PodInfo {
             controller: pod.controller_uid().map(Uid::new),
             requests: requests(pod),
             host_ports: host_ports(spec),
-            extended_requests: extended_requests(pod),
+            extended_requests: extended_requests(pod, &cdi_devices),
+            cdi_devices,
             claims: claims(pod),
             group: group(pod),
             scheduling_class: None,
@@ -160,7 +165,8 @@ impl PodInfo {
         let rules = [spec.node_selector().json(), spec.affinity().json(), spread, spec.tolerations().json()];
         let claims: Vec<&str> = self.claims.iter().map(ObjectKey::as_str).collect();
         let network = json!([pod.namespace(), api::network::named_by(pod), spec.host_network()]);
-        let parts = json!([rules, self.host_ports, self.extended_requests, claims, network]);
+        let parts =
+            json!([rules, self.host_ports, self.extended_requests, self.cdi_devices, claims, network]);
         let is_container = pod.annotation_is_true(api::containers::CONTAINER);
         let priority = (self.priority, spec.priority_class_name(), spec.preemption_policy(), is_container);
 
@@ -233,7 +239,7 @@ fn claims(pod: &Object) -> Vec<ObjectKey> {
     claims
 }
 
-fn extended_requests(pod: &Object) -> Vec<(String, i64)> {
+fn extended_requests(pod: &Object, cdi_devices: &Selection) -> Vec<(String, i64)> {
     let spec = Pod::of(pod).spec();
     let containers = spec.containers().chain(spec.init_containers());
     let names =
@@ -243,7 +249,8 @@ fn extended_requests(pod: &Object) -> Vec<(String, i64)> {
     let sums = names
         .into_iter()
         .map(|name| (name.to_string(), resources::charged(pod, Section::Requests, name).units()));
-    sums.filter(|(_, amount)| *amount > 0).collect()
+    sums.filter(|(name, amount)| *amount > 0 && cdi_devices.get(name).is_none_or(BTreeSet::is_empty))
+        .collect()
 }
 
 fn host_ports(spec: PodSpec<'_>) -> Vec<HostPort> {

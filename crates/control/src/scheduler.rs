@@ -8,6 +8,7 @@ mod addresses;
 mod affinity;
 mod claims;
 mod clearance;
+mod devices;
 pub mod filter;
 mod nominations;
 mod preemption;

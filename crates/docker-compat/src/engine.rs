@@ -76,7 +76,7 @@ fn add_unused_fields(details: &mut Value) {
     let cgroup = json!({
         "Cgroup": "", "CgroupParent": "", "CpuCount": 0, "CpuPercent": 0, "CpuPeriod": 0, "CpuQuota": 0,
         "CpuRealtimePeriod": 0, "CpuRealtimeRuntime": 0, "CpusetMems": "", "MemorySwappiness": null,
-        "DeviceCgroupRules": null, "DeviceRequests": null,
+        "DeviceCgroupRules": null,
     });
     let others = json!({
         "ConsoleSize": [0, 0], "ContainerIDFile": "", "Isolation": "", "Runtime": "runc", "UTSMode": "", "UsernsMode": "",

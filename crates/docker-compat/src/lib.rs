@@ -4,6 +4,7 @@
 
 pub mod create;
 pub mod detach_keys;
+pub mod devices;
 pub mod driver;
 pub mod engine;
 pub mod events;

@@ -365,7 +365,7 @@ pub(crate) fn propagation_name(mode: &str) -> &'static str {
 }
 
 /// Splits at commas, except between double quotes.
-fn split_fields(text: &str) -> Result<Vec<String>, String> {
+pub(crate) fn split_fields(text: &str) -> Result<Vec<String>, String> {
     let mut fields = Vec::new();
     let mut field = String::new();
     let mut is_quoted = false;

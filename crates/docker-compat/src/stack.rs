@@ -52,6 +52,8 @@ pub struct Context<'a> {
     pub replicated_size: Option<u64>,
     /// If set, read-only bind mounts of the project's files become Secrets.
     pub read_shipment: Option<shipping::ReadShipment<'a>>,
+    /// Reservations of devices are honoured. Earlier releases ignored them, and such stacks run without devices.
+    pub reserves_devices: bool,
 }
 
 #[derive(Debug, Default)]

@@ -20,8 +20,8 @@ use std::path::{Path, PathBuf};
 
 use libcontainer::oci_spec::OciSpecError;
 use libcontainer::oci_spec::runtime::{
-    Capability, Linux, LinuxBuilder, LinuxDevice, LinuxNamespace, LinuxNamespaceType, RootBuilder, Spec,
-    SpecBuilder,
+    Capability, Hook, Hooks, Linux, LinuxBuilder, LinuxDevice, LinuxNamespace, LinuxNamespaceType,
+    RootBuilder, Spec, SpecBuilder, User,
 };
 
 pub use user::UserError;
@@ -31,6 +31,7 @@ pub(crate) use mounts::{BindMount, LateBind, LateMounts, Origin, late_mounts};
 pub(crate) use process::{exec_as, exec_process, working_dir};
 pub(crate) use user::resolve as resolve_user;
 
+use crate::cdi::{Edits, HookStage};
 use crate::spec::ContainerSpec;
 use images::ImageConfig;
 
@@ -116,20 +117,41 @@ pub(crate) struct BundleInput<'a> {
 
 pub(crate) fn config(input: &BundleInput) -> Result<Spec, BundleError> {
     let root = RootBuilder::default().path(input.rootfs).readonly(input.spec.security.read_only_root);
+    let process = process::process(input)?;
+    let linux = linux(input, process.user())?;
+
     let mut config = SpecBuilder::default()
         .version("1.0.2")
-        .process(process::process(input)?)
+        .process(process)
         .root(root.build()?)
         .mounts(mounts::mounts(input)?)
-        .linux(linux(input)?)
+        .linux(linux)
         .build()?;
 
     // The pod's UTS namespace already has its hostname.
     config.set_hostname(None).set_annotations(None);
+    config.set_hooks(hooks(&input.spec.device_edits)?);
     Ok(config)
 }
 
-fn linux(input: &BundleInput) -> Result<Linux, BundleError> {
+fn hooks(edits: &Edits) -> Result<Option<Hooks>, OciSpecError> {
+    if edits.hooks.is_empty() {
+        return Ok(None);
+    }
+
+    let mut by_stage = BTreeMap::<HookStage, Vec<Hook>>::new();
+    for source in &edits.hooks {
+        let mut hook = Hook::default();
+        hook.set_path(source.path.clone()).set_args(source.args.clone()).set_env(source.env.clone());
+        hook.set_timeout(source.timeout_seconds.map(|seconds| seconds.get().into()));
+        by_stage.entry(source.stage).or_default().push(hook);
+    }
+
+    // The stages have the same names in both specifications.
+    Ok(Some(serde_json::from_value(serde_json::to_value(by_stage)?)?))
+}
+
+fn linux(input: &BundleInput, user: &User) -> Result<Linux, BundleError> {
     let security = &input.spec.security;
     let mut linux = LinuxBuilder::default()
         .cgroups_path(&input.cgroup)
@@ -138,25 +160,32 @@ fn linux(input: &BundleInput) -> Result<Linux, BundleError> {
         .build()?;
 
     let is_confined = !security.privileged;
-    linux.set_devices(Some(devices(input)).filter(|devices| !devices.is_empty()));
+    linux.set_devices(Some(devices(input, user)).filter(|devices| !devices.is_empty()));
     linux.set_masked_paths(is_confined.then(|| to_strings(MASKED_PATHS)));
     linux.set_readonly_paths(is_confined.then(|| to_strings(READ_ONLY_PATHS)));
 
     if is_confined && !security.seccomp_unconfined {
-        linux.set_seccomp(Some(seccomp::profile(&capabilities::capabilities(security, input.host)?)?));
+        let capabilities = capabilities::capabilities(security, input.host)?;
+        linux.set_seccomp(Some(seccomp::profile(&capabilities, security.allows_socketcall)?));
     }
 
     Ok(linux)
 }
 
 /// A device below a volume would be created in that volume, which may be a directory of the host.
-fn devices(input: &BundleInput) -> Vec<LinuxDevice> {
+fn devices(input: &BundleInput, user: &User) -> Vec<LinuxDevice> {
     let is_in_volume =
         |device: &LinuxDevice| input.binds.iter().any(|bind| device.path().starts_with(&bind.target));
     let all_devices =
         input.host_devices.iter().chain(input.granted_devices.iter().map(|granted| &granted.device));
     let by_path: BTreeMap<_, _> = all_devices.map(|device| (device.path(), device)).collect();
-    by_path.into_values().filter(|device| !is_in_volume(device)).cloned().collect()
+
+    let with_owner = |device: &LinuxDevice| {
+        let mut owned = device.clone();
+        owned.set_uid(device.uid().or(Some(user.uid()))).set_gid(device.gid().or(Some(user.gid())));
+        owned
+    };
+    by_path.into_values().filter(|device| !is_in_volume(device)).map(with_owner).collect()
 }
 
 fn to_strings(texts: &[&str]) -> Vec<String> {

@@ -1,9 +1,10 @@
-//! Fuzz target for the shim protocol: no input may cause a panic, and accepted input must survive a round
+//! Fuzz targets for the shim protocol and CDI files: no input may cause a panic, and accepted input must survive a round
 //! trip.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::cdi::{self, Catalog};
 use crate::ids::ContainerName;
 use crate::shim::protocol::{Answer, Call, Create, Message, Refusal, Request};
 
@@ -14,7 +15,23 @@ pub type Target = (&'static str, fn() -> Vec<Vec<u8>>, fn(&[u8]) -> Result<bool,
 pub const TARGETS: &[Target] = &[
     ("shim-request", request_seeds, check_round_trip::<Request>),
     ("shim-message", message_seeds, check_round_trip::<Message>),
+    ("cdi-file", || vec![cdi::SAMPLE.into()], check_cdi_file),
 ];
+
+/// Every name that is published for a device must lead to that device.
+fn check_cdi_file(bytes: &[u8]) -> Result<bool, String> {
+    let catalog = Catalog::on_fake_host(&[&String::from_utf8_lossy(bytes)]);
+
+    for device in catalog.kinds().iter().flat_map(|kind| catalog.devices(kind)) {
+        for name in catalog.names(device) {
+            if !catalog.find(&device.kind, &name).is_some_and(|grant| grant.footprints.contains(device)) {
+                return Err(format!("the name {name} does not reserve its device"));
+            }
+        }
+    }
+
+    Ok(catalog.problems().is_empty())
+}
 
 /// Checks the round trip by comparing the encoded bytes, because not all types implement `PartialEq`.
 fn check_round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<bool, String> {

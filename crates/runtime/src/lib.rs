@@ -3,6 +3,7 @@
 //! It executes requests and reports events. Restarts, back-off and all other policy belong to the agent's pod
 //! worker. It knows nothing about Kubernetes objects.
 
+pub mod cdi;
 pub mod clock;
 #[doc(hidden)]
 pub mod fuzzing;

@@ -217,6 +217,11 @@ impl Runtime {
         self.inner.paths.pod(uid).sizes()
     }
 
+    /// Where the agent may record a pod's CDI devices. It is removed with the sandbox.
+    pub fn devices_path(&self, uid: &PodUid) -> PathBuf {
+        self.inner.paths.pod(uid).devices()
+    }
+
     /// Stops the guard and removes the pods' parent cgroup. Used for a node reset, once no pod is left.
     pub fn remove_cgroup_parent(&self) {
         self.inner.cgroups.remove_parent();

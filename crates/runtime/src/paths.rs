@@ -143,6 +143,10 @@ impl PodPaths {
         self.run.join("sizes.json")
     }
 
+    pub fn devices(&self) -> PathBuf {
+        self.run.join("devices.json")
+    }
+
     pub fn shm(&self) -> PathBuf {
         self.run.join("shm")
     }

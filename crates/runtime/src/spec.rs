@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cdi::Edits;
 use crate::ids::{ContainerName, VolumeName};
 use images::Digest;
 pub use pod::*;
@@ -59,6 +60,9 @@ pub struct ContainerSpec {
     /// Options of tmpfs mounts, by their targets.
     pub tmpfs: BTreeMap<String, TmpfsOptions>,
     pub devices: Vec<Device>,
+    /// What its CDI devices add.
+    #[serde(default)]
+    pub device_edits: Edits,
     /// The size at which its log is rotated, instead of the node's default.
     pub log_max_bytes: Option<u64>,
     pub log_max_files: Option<u32>,
@@ -121,6 +125,7 @@ impl ContainerSpec {
             filled: Vec::new(),
             tmpfs: BTreeMap::new(),
             devices: Vec::new(),
+            device_edits: Edits::default(),
             log_max_bytes: None,
             log_max_files: None,
         }
@@ -218,6 +223,13 @@ impl std::fmt::Display for NfsExport {
 }
 
 impl ContainerSpec {
+    /// Gives the container its CDI devices. Their variables override its own.
+    pub fn set_device_edits(&mut self, edits: Edits) {
+        self.env.extend(edits.env.iter().cloned());
+        self.security.added_groups.extend(edits.groups.iter().map(u32::to_string));
+        self.device_edits = edits;
+    }
+
     /// The tmpfs volume that is mounted at a path.
     pub(crate) fn tmpfs_volume_at(&self, target: &str) -> Option<&TmpfsVolume> {
         match &self.mounts.iter().find(|mount| mount.target == target)?.source {
@@ -306,6 +318,9 @@ pub struct Security {
     pub non_root: bool,
     /// No seccomp filter (Kubernetes' `Unconfined`).
     pub seccomp_unconfined: bool,
+    /// The seccomp filter lets 32-bit x86 programs create sockets, and therefore allows every address family.
+    #[serde(default)]
+    pub allows_socketcall: bool,
     #[serde(default)]
     pub apparmor: AppArmorProfile,
 }
@@ -335,6 +350,7 @@ impl Default for Security {
             no_new_privileges: true,
             non_root: false,
             seccomp_unconfined: false,
+            allows_socketcall: false,
             apparmor: AppArmorProfile::Default,
         }
     }

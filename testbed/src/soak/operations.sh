@@ -51,6 +51,10 @@ abandon() {
 prepare() {
     skein image load /srv/small.tar
 
+    mkdir -p /etc/cdi
+    echo '{cdiVersion: 0.6.0, kind: soak.test/device, devices: [{name: a, containerEdits: {deviceNodes: [{path: /dev/a, hostPath: /dev/full}]}}]}' \
+        >/etc/cdi/soak.yaml
+
     # Under this name, the built-in registry is pulled from like any other.
     skein user add "$registry_user" --password-stdin <<<soak-password
     mkdir -p /etc/skein/certs.d/localhost:5000
@@ -82,6 +86,11 @@ YAML
     skein set env "deployment/$name" VERSION=2
     skein rollout status "deployment/$name"
     skein delete deployment "$name"
+}
+
+# The node has one such device, so the next round fails unless this one has freed it.
+repeat_device() {
+    eventually skein run --rm --name "$name" --device soak.test/device=a small:1 test -c /dev/a
 }
 
 repeat_job_with_volumes() {

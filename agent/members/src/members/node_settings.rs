@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use api::Object;
 use api::annotations::START_WITHOUT_QUORUM;
+use api::devices::Inventory;
 use api::typed::Node;
 use raft_store::View;
 use serde::{Deserialize, Serialize};
@@ -45,8 +46,12 @@ impl NodeSettings {
             .filter(|(name, _)| !name.starts_with("skein.dev/") || OPT_OUT_ANNOTATIONS.contains(name));
         let taints =
             Node::of(node).spec().taints().filter(|taint| !taint.key().starts_with(CONDITION_TAINT_PREFIX));
-        let resources =
-            Node::of(node).status().capacity().iter().filter(|(name, _)| !MEASURED_RESOURCES.contains(name));
+        let devices = Inventory::of(node);
+        let resources = Node::of(node)
+            .status()
+            .capacity()
+            .iter()
+            .filter(|(name, _)| !MEASURED_RESOURCES.contains(name) && !devices.has_kind(name));
 
         NodeSettings {
             labels: labels.map(|(name, value)| (name.into(), value.into())).collect(),
@@ -89,6 +94,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn cdi_devices_are_not_kept() {
+        let mut node = Object(json!({"metadata": {}, "status": {"capacity": {"a.test/gpu": "0"}}}));
+        Inventory([("a.test/gpu".into(), Vec::new())].into()).store(&mut node);
+
+        assert!(NodeSettings::of(&node).resources.is_empty());
+    }
 
     #[test]
     fn only_what_an_administrator_has_set_is_carried_over() {

@@ -239,6 +239,7 @@ impl PodTask {
         if plan::stops_all(pod, &facts) {
             self.starts.cancel_all();
         }
+        self.follow_devices(pod, state, &facts);
 
         let visible_state = state.map(|state| self.starts.visible_state(state));
         self.check_health(pod, visible_state.as_ref());

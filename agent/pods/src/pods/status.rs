@@ -34,6 +34,7 @@ pub enum Reason {
     CreatePodSandboxError,
     CreateContainerConfigError,
     CreateContainerError,
+    DeviceUnavailable,
     ErrImageNeverPull,
     ErrImagePull,
     ImagePullBackOff,

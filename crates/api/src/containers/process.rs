@@ -3,15 +3,25 @@
 use serde::{Deserialize, Serialize};
 
 use crate::Object;
+use crate::devices::{self, Selection};
+use crate::typed::PodTemplateSpec;
 
 /// A [`Process`] in JSON.
 pub const PROCESS: &str = "skein.dev/process";
+/// The `--security-opt` for [`Process::allow_socketcall`]. Docker's clients would take a value of `seccomp` for a file.
+pub const ALLOW_SOCKETCALL: &str = "socketcall=allow";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Process {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<Device>,
+    /// The extended resources of the container that must be CDI devices.
+    #[serde(skip_serializing_if = "Selection::is_empty")]
+    pub cdi_devices: Selection,
+    /// 32-bit x86 programs may create sockets. Unlike the other settings, it applies to all containers of the pod.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub allow_socketcall: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ulimits: Vec<Ulimit>,
     /// Supplementary groups, by name in the image or by ID.
@@ -129,6 +139,12 @@ impl Process {
             ));
         }
 
+        for (kind, names) in &self.cdi_devices {
+            if !devices::is_kind(kind) || !names.iter().all(|name| devices::is_name(name)) {
+                return Err(format!("invalid --device of the kind {kind:?}: use VENDOR/CLASS=NAME"));
+            }
+        }
+
         if let Some(signal) = self.stop_signal.as_deref().filter(|signal| signal_number(signal).is_none()) {
             return Err(format!(
                 "invalid --stop-signal {signal:?}: use a name such as SIGQUIT, or a number from 1 to 64"
@@ -160,6 +176,21 @@ impl Process {
     /// The number of log files, if it is not the node's default. As in Docker, a size alone means one file.
     pub fn log_file_count(&self) -> Option<u32> {
         self.log_files.or(self.log_size.map(|_| 1))
+    }
+
+    /// Names a setting because of which releases before 0.4.0 cannot read the annotation.
+    pub fn setting_since_0_4(&self) -> Option<&'static str> {
+        if self.allow_socketcall {
+            Some(ALLOW_SOCKETCALL)
+        } else {
+            (!self.cdi_devices.is_empty()).then_some("a CDI device")
+        }
+    }
+
+    /// The default if the annotation is invalid. The node does not start such a pod.
+    pub fn of_template(pod: PodTemplateSpec<'_>) -> Process {
+        let text = pod.metadata().annotations().get(PROCESS);
+        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     }
 
     pub fn of(pod: &Object) -> Result<Process, String> {

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::{Level, Standard, Version, Violation, all_containers};
-use crate::containers::process::{PROCESS, Process};
+use crate::containers::process::{ALLOW_SOCKETCALL, PROCESS, Process};
 use crate::containers::{PIDS_LIMIT, STORAGE_EVICTION, USER};
 use crate::typed::{AppArmorType, Container, PodTemplateSpec, SeccompType, SecurityContext};
 
@@ -50,7 +50,7 @@ pub fn run(standard: Standard, pod: PodTemplateSpec<'_>) -> Vec<Violation> {
     let restricted = |since| standard.level == Level::Restricted && subject.is_since(since);
 
     // A restricted check replaces the baseline check of the same field.
-    let checks: [(bool, Check); 23] = [
+    let checks: [(bool, Check); 25] = [
         (baseline(0), app_armor),
         (baseline(0) && !restricted(22), added_capabilities),
         (baseline(0), host_namespaces),
@@ -67,6 +67,8 @@ pub fn run(standard: Standard, pod: PodTemplateSpec<'_>) -> Vec<Violation> {
         (baseline(0), pids_limit),
         (baseline(0), storage_eviction),
         (baseline(0), process_settings),
+        (baseline(0), socketcall),
+        (baseline(0), named_devices),
         (restricted(0), root_group),
         (restricted(8), privilege_escalation),
         (restricted(22), dropped_capabilities),
@@ -113,10 +115,8 @@ impl<'a> Subject<'a> {
             .collect()
     }
 
-    /// The node does not start a pod whose annotation is invalid.
     fn process(self) -> Process {
-        let text = self.pod.metadata().annotations().get(PROCESS);
-        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+        Process::of_template(self.pod)
     }
 
     /// The annotations that fail a test of key and value.
@@ -318,6 +318,25 @@ fn process_settings(subject: Subject<'_>) -> Option<Violation> {
 
     let offenders = devices.chain(ulimits).chain(other_offenders.into_iter().flatten());
     report("process settings", offenders.collect(), &format!("change the flags, or the annotation {PROCESS}"))
+}
+
+/// It opens the socket families that the seccomp filter denies.
+fn socketcall(subject: Subject<'_>) -> Option<Violation> {
+    let offender = subject.process().allow_socketcall.then(|| format!("--security-opt {ALLOW_SOCKETCALL}"));
+    let remedy = format!("remove it, or allowSocketcall from the annotation {PROCESS}");
+    report("socketcall", Vec::from_iter(offender), &remedy)
+}
+
+/// A name may stand for more devices than a quota has counted.
+fn named_devices(subject: Subject<'_>) -> Option<Violation> {
+    let selection = subject.process().cdi_devices;
+    let offenders =
+        selection.iter().flat_map(|(kind, names)| names.iter().map(move |name| format!("{kind}={name}")));
+    report(
+        "named devices",
+        offenders.collect(),
+        "request a number of them, with resources.limits or --gpus NUMBER",
+    )
 }
 
 /// The image decides which names are group 0.

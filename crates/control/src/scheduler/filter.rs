@@ -9,6 +9,7 @@ use api::typed::{
 };
 use serde_json::json;
 
+use super::devices;
 use crate::cache::{Cached, Load};
 use crate::key::ObjectKey;
 use crate::node::NodeSummary;
@@ -89,6 +90,7 @@ impl<'a> NodeInfo<'a> {
             reasons.push("Insufficient memory".into());
         }
 
+        let mut lacking = devices::lacking_kinds(self.object, load, pod);
         for (name, requested) in &pod.extended_requests {
             let allocatable = Node::of(self.object).status().allocatable();
             // Older agents, and those with `--no-storage-eviction`, do not report their disk.
@@ -97,11 +99,14 @@ impl<'a> NodeInfo<'a> {
             }
 
             let capacity = allocatable.quantity(name).map_or(0, Quantity::units);
-            if exceeds(*requested, load.extended.get(name).copied().unwrap_or(0), capacity) {
-                reasons.push(format!("Insufficient {name}"));
+            let used =
+                load.extended.get(name).copied().unwrap_or(0) + devices::count_named(self.object, load, name);
+            if exceeds(*requested, used, capacity) && !lacking.contains(&name.as_str()) {
+                lacking.push(name);
             }
         }
 
+        reasons.extend(lacking.iter().map(|name| format!("Insufficient {name}")));
         reasons
     }
 

@@ -246,3 +246,47 @@ fn insufficient_extended_resource_is_reported() {
     create_pod(&mut fixture, "q", json!({}), gpu_spec);
     assert_eq!(fixture.pods_per_node(), spread(&[("", 1), ("b", 1)]));
 }
+
+#[test]
+fn named_and_counted_devices_share_a_node() {
+    const GPU: &str = "a.test/gpu";
+
+    // Each pod names a device, or asks for any one. The node has given its second device to the first of those.
+    for (pods, scheduled) in [
+        (&["0", "1", "any"][..], 2),
+        (&["0", "GPU-a", "all"], 1),
+        (&["all", "any", "1"], 1),
+        (&["any", "all", "1"], 1),
+        (&["any", "0", "any"], 2),
+        (&["any", "any", "0"], 2),
+        (&["7", "0"], 1),
+    ] {
+        let mut fixture = fixture();
+        let inventory =
+            json!({GPU: [{"names": ["0", "GPU-a"]}, {"names": ["1"], "inUse": pods[0] == "any"}]});
+        fixture
+            .change("Node", "b", |node| node.set_annotation(api::devices::INVENTORY, &inventory.to_string()));
+        // Node a only counts the resource.
+        for name in ["a", "b"] {
+            fixture.change("Node", name, |node| node.set(&["status", "allocatable", GPU], json!("2")));
+        }
+
+        for (index, device) in pods.iter().enumerate() {
+            let names = if *device == "any" { json!([]) } else { json!([device]) };
+            let annotations = json!({"skein.dev/process": json!({"cdiDevices": {GPU: names}}).to_string()});
+            let spec =
+                json!({"containers": [{"name": "c", "image": "x:1", "resources": {"limits": {GPU: 1}}}]});
+            fixture.create(
+                "Pod",
+                json!({"metadata": {"name": format!("p{index}"), "annotations": annotations}, "spec": spec}),
+            );
+            fixture.settle();
+        }
+
+        assert_eq!(
+            fixture.pods_per_node(),
+            spread(&[("", pods.len() - scheduled), ("b", scheduled)]),
+            "{pods:?}"
+        );
+    }
+}

@@ -89,6 +89,16 @@ impl Subject<'_> {
             "CreateContainerConfigError" => {
                 configuration::cause(self.reader, self.pod, &self.title(), detail)
             }
+            "DeviceUnavailable" => {
+                let node = Pod::of(self.pod).spec().node_name();
+                Cause::failing(
+                    reason,
+                    &format!("{} is waiting for a device on {node}: {detail}", self.title()),
+                )
+                .remedy(&format!(
+                    "It starts when the device is available. 'skein why node/{node}' names invalid CDI files"
+                ))
+            }
             _ => Cause::failing(reason, &format!("{} cannot start: {detail}", self.title())),
         })
     }

@@ -4,6 +4,7 @@
 //! is that of Kubernetes, and only selects the code and the remedy here.
 
 use api::Object;
+use api::containers::process::Process;
 use api::skein_v1::Health;
 use api::typed::ConditionStatus::False;
 use api::typed::{Node, NodeSelectorRequirement, Operator, Pod};
@@ -126,7 +127,27 @@ fn specific_remedy(reader: &Reader<'_>, pod: &Object, verdict: &str) -> Option<S
         ));
     }
 
-    None
+    device_remedy(pod, verdict)
+}
+
+fn device_remedy(pod: &Object, verdict: &str) -> Option<String> {
+    let spec = Pod::of(pod).spec();
+    let containers = spec.containers().chain(spec.init_containers());
+    let mut names =
+        containers.flat_map(|container| container.resources().requests().iter().map(|(name, _)| name));
+    let kind = names.find(|name| {
+        api::resources::is_extended(name) && verdict.contains(&format!("Insufficient {name}"))
+    })?;
+
+    let wanted = match Process::of(pod).unwrap_or_default().cdi_devices.get(kind) {
+        Some(names) if !names.is_empty() => listed(names.iter().map(|name| format!("{kind}={name}"))),
+        _ => format!("{} of {kind}", api::resources::request(spec, kind).units()),
+    };
+
+    Some(format!(
+        "It needs {wanted} for itself: stop a pod that has such a device, or add one. 'skein describe nodes' shows the \
+         devices, their use and invalid CDI files"
+    ))
 }
 
 fn from_verdict(pod: &Object, verdict: &str) -> Cause {

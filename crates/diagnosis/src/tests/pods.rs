@@ -30,6 +30,7 @@ fn container_states_name_their_cause() {
         ),
         (waiting("ErrImageNeverPull", "is not present"), "ImageUnavailable", "is not present"),
         (waiting("CreatePodSandboxError", "port 80 is in use"), "CreatePodSandboxError", "port 80"),
+        (waiting("DeviceUnavailable", "in use by pod a"), "DeviceUnavailable", "waiting for a device"),
         (crashed("Error", 7, ""), "ContainerFails", "exit code 7"),
         (crashed("Completed", 0, ""), "ContainerCompletes", "use a Job"),
         (crashed("OOMKilled", 137, ""), "OutOfMemory", "ran out of memory"),

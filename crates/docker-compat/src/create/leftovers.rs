@@ -7,10 +7,9 @@ use super::Draft;
 
 /// Fields without which the container would be less isolated, or would lack what it is run for; with their flag and
 /// the remedy.
-const REFUSED_FIELDS: [(&str, &str, &str); 9] = [
-    ("DeviceRequests", "--gpus", "pass the GPU's devices with --device, such as --device /dev/dri"),
+const REFUSED_FIELDS: [(&str, &str, &str); 8] = [
     ("DeviceCgroupRules", "--device-cgroup-rule", "name the devices with --device, or use --privileged"),
-    ("Runtime", "--runtime", "skein has one runtime; for a GPU, use --device"),
+    ("Runtime", "--runtime", "skein has one runtime; for a GPU, use --gpus or --device"),
     ("UsernsMode", "--userns", "containers share the node's users; run as another user with --user"),
     ("Isolation", "--isolation", "it applies to Windows only"),
     ("VolumeDriver", "--volume-driver", "mount the share on the node, and use -v DIRECTORY:PATH"),

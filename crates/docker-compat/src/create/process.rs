@@ -6,7 +6,7 @@ use bollard_stubs::models::{DeviceMapping, HostConfig, ResourcesUlimits};
 use serde_json::{Value, json};
 
 use super::{Draft, take_flag, take_if_set, take_list, take_positive};
-use crate::size;
+use crate::{devices, size};
 
 /// The kernel's default, in microseconds.
 const DEFAULT_CPU_PERIOD: u64 = 100_000;
@@ -14,7 +14,6 @@ const DEFAULT_CPU_PERIOD: u64 = 100_000;
 pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
     translate_command(draft);
     translate_environment(draft)?;
-    translate_security(draft)?;
 
     let mut process = Process {
         ulimits: take_list(&mut draft.host.ulimits).into_iter().map(ulimit).collect(),
@@ -23,11 +22,9 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
         ..Process::default()
     };
 
-    for mapping in take_list(&mut draft.host.devices) {
-        process.devices.push(add_device(draft, mapping, process.devices.len())?);
-    }
-
+    translate_security(draft, &mut process)?;
     translate_limits(draft, &mut process)?;
+    translate_devices(draft, &mut process)?;
     translate_log_options(draft, &mut process)?;
     process.check()?;
 
@@ -110,7 +107,7 @@ fn numeric_ids(user: &str) -> Option<(i64, Option<i64>)> {
     }
 }
 
-fn translate_security(draft: &mut Draft<'_>) -> Result<(), String> {
+fn translate_security(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
     let mut context = json!({});
     match take_if_set(&mut draft.config.user).map(|user| numeric_ids(&user).ok_or(user)) {
         Some(Ok((user, group))) => {
@@ -151,6 +148,7 @@ fn translate_security(draft: &mut Draft<'_>) -> Result<(), String> {
             ("no-new-privileges", "true") => context["allowPrivilegeEscalation"] = json!(false),
             ("seccomp", "unconfined") => context["seccompProfile"] = json!({"type": "Unconfined"}),
             ("seccomp", "builtin") => context["seccompProfile"] = json!({"type": "RuntimeDefault"}),
+            ("socketcall", "allow") => process.allow_socketcall = true,
             ("apparmor", name) if !name.is_empty() && option != "apparmor" => {
                 context["appArmorProfile"] = apparmor_profile(name);
             }
@@ -161,7 +159,7 @@ fn translate_security(draft: &mut Draft<'_>) -> Result<(), String> {
             }
             _ => {
                 return Err(format!(
-                    "unsupported --security-opt \"{option:.60}\": use no-new-privileges, seccomp=unconfined, seccomp=builtin, label=disable, apparmor=unconfined or apparmor=PROFILE"
+                    "unsupported --security-opt \"{option:.60}\": use no-new-privileges, seccomp=unconfined, seccomp=builtin, socketcall=allow, label=disable, apparmor=unconfined or apparmor=PROFILE"
                 ));
             }
         }
@@ -184,6 +182,41 @@ fn ulimit(ResourcesUlimits { name, soft, hard }: ResourcesUlimits) -> Ulimit {
     Ulimit { name: name.unwrap_or_default(), soft: soft.unwrap_or(0), hard: hard.unwrap_or(0) }
 }
 
+fn translate_devices(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
+    let mut requests = devices::Requests::default();
+    for request in take_list(&mut draft.host.device_requests) {
+        requests.add(request)?;
+    }
+
+    for mapping in take_list(&mut draft.host.devices) {
+        match cdi_name(&mapping)? {
+            Some(name) => requests.add_named(&name)?,
+            None => process.devices.push(add_device(draft, mapping, process.devices.len())?),
+        }
+    }
+
+    requests.set_limits(&mut draft.container()["resources"]["limits"])?;
+    draft.result.warnings.extend(requests.warnings);
+    process.cdi_devices = requests.selection;
+    Ok(())
+}
+
+/// `None` if the mapping is for a path.
+fn cdi_name(mapping: &DeviceMapping) -> Result<Option<String>, String> {
+    let source = mapping.path_on_host.as_deref().unwrap_or("");
+    let target = mapping.path_in_container.as_deref().unwrap_or("");
+    if api::devices::split_qualified(source).is_none() {
+        return Ok(None);
+    }
+
+    if target.starts_with('/') || !matches!(mapping.cgroup_permissions.as_deref(), None | Some("" | "rwm")) {
+        return Err(format!("--device {source} takes no path or permissions: its CDI file has them"));
+    }
+
+    // Compose splits a name such as `0:1` at its colon.
+    Ok(Some(if target.is_empty() || target == source { source.into() } else { format!("{source}:{target}") }))
+}
+
 fn add_device(draft: &mut Draft<'_>, mut mapping: DeviceMapping, number: usize) -> Result<Device, String> {
     let path = mapping.path_on_host.unwrap_or_default();
     let target = take_if_set(&mut mapping.path_in_container).unwrap_or_else(|| path.clone());
@@ -193,7 +226,9 @@ fn add_device(draft: &mut Draft<'_>, mut mapping: DeviceMapping, number: usize) 
         || !target.starts_with('/')
         || !permissions.chars().all(|letter| "rwm".contains(letter))
     {
-        return Err(format!("invalid --device {path:?}: use /dev/NAME, or /dev/NAME:/PATH:rwm"));
+        return Err(format!(
+            "invalid --device {path:?}: use /dev/NAME, or /dev/NAME:/PATH:rwm, or VENDOR/CLASS=NAME"
+        ));
     }
 
     if (draft.context.is_missing)(&path) {

@@ -2,7 +2,7 @@
 
 use api::containers::lifecycle::RESTART;
 use api::containers::names;
-use api::containers::process::Process;
+use api::containers::process::{ALLOW_SOCKETCALL, Process};
 use api::containers::sandbox::{self, Sandbox};
 use api::quantity::Quantity;
 use api::{Object, containers};
@@ -83,6 +83,7 @@ fn access_fields(pod: &Object, spec: &Value, process: &Process) -> Value {
         ("no-new-privileges", security["allowPrivilegeEscalation"] == false),
         ("seccomp=unconfined", security["seccompProfile"]["type"] == "Unconfined"),
         ("seccomp=builtin", security["seccompProfile"]["type"] == "RuntimeDefault"),
+        (ALLOW_SOCKETCALL, process.allow_socketcall),
     ];
     let options = options.into_iter().filter(|(_, is_enabled)| *is_enabled).map(|(name, _)| name.to_owned());
     let options = options.chain(apparmor_option(&security["appArmorProfile"]));
@@ -93,10 +94,12 @@ fn access_fields(pod: &Object, spec: &Value, process: &Process) -> Value {
         json!({"PathOnHost": path, "PathInContainer": mount["mountPath"], "CgroupPermissions": device.permissions})
     });
 
+    let device_requests = crate::devices::inspect(&process.cdi_devices, &spec["resources"]["limits"]);
+
     json!({
         "Privileged": security["privileged"] == true, "ReadonlyRootfs": security["readOnlyRootFilesystem"] == true,
         "CapAdd": security["capabilities"]["add"], "CapDrop": security["capabilities"]["drop"],
-        "SecurityOpt": list_or_null(options),
+        "SecurityOpt": list_or_null(options), "DeviceRequests": list_or_null(device_requests.into_iter()),
         "GroupAdd": list_or_null(process.groups.iter().cloned()), "Devices": devices.collect::<Value>(),
     })
 }

@@ -67,7 +67,7 @@ pub fn host_values() -> Map<String, Value> {
         "SecurityOpt": [
             ["no-new-privileges:true", "seccomp=unconfined", "apparmor=unconfined"],
             ["seccomp=builtin", "apparmor=docker-default"],
-            ["apparmor=web", "label=disable"],
+            ["apparmor=web", "label=disable", "socketcall=allow"],
         ],
     })));
 
@@ -104,6 +104,10 @@ fn mount_values() -> Map<String, Value> {
 fn resource_values() -> Map<String, Value> {
     fields(json!({
         "Memory": [64 << 20, 100_000_001],
+        "DeviceRequests": [
+            [{"Count": -1, "Capabilities": [["gpu"]]}, {"Driver": "a.test/tpu", "Count": 2}],
+            [{"Driver": "nvidia", "Count": 2}, {"Driver": "cdi", "DeviceIDs": ["a.test/tpu=0", "a.test/tpu=1:2"]}],
+        ],
         "MemorySwap": [-1, 1 << 30],
         "MemoryReservation": [1 << 20],
         "NanoCpus": [1_500_000_000, 1],

@@ -6,7 +6,7 @@ use api::containers::sandbox::{Endpoint, Link, Sandbox};
 use api::containers::{CONTAINER, anonymous_claim};
 use api::stacks::{TASKS_PREFIX, qualified_name};
 use bollard_stubs::models::{
-    ContainerCreateBody, DeviceMapping, HealthConfig, HostConfig, HostConfigLogConfig, Mount,
+    ContainerCreateBody, DeviceMapping, DeviceRequest, HealthConfig, HostConfig, HostConfigLogConfig, Mount,
     MountBindOptions, MountTmpfsOptions, MountType, MountVolumeOptions, PortMap, ResourcesUlimits,
 };
 use jiff::SignedDuration;
@@ -32,7 +32,7 @@ pub(super) fn pod(draft: &mut Draft<'_>, image: &str, ports: PortMap) -> Result<
 
     let mut request = config(&mut draft.keys)?;
     let mut host = host_config(&mut draft.keys)?;
-    let requests = apply_resources(&mut draft.deploy, &mut host)?;
+    let requests = apply_resources(draft, &mut host)?;
     host.mounts = Some(mounts(draft)?);
     host.port_bindings = Some(ports);
 
@@ -210,19 +210,51 @@ fn device(mut keys: Keys) -> Result<DeviceMapping, String> {
     })
 }
 
+/// Compose prints the count `all`, which is also its default, as -1.
+fn device_request(mut keys: Keys, is_gpu: bool) -> Result<DeviceRequest, String> {
+    let mut capabilities = keys.take_texts("capabilities");
+    if is_gpu {
+        capabilities.push("gpu".into());
+    }
+
+    Ok(DeviceRequest {
+        driver: keys.take_text("driver"),
+        count: keys.take_parsed("count")?,
+        device_ids: keys.take_value("device_ids")?,
+        capabilities: Some(vec![capabilities]),
+        options: None,
+    })
+}
+
 fn log_config(mut keys: Keys) -> Result<HostConfigLogConfig, String> {
     Ok(HostConfigLogConfig { typ: keys.take_value("driver")?, config: keys.take_value("options")? })
 }
 
 /// Adds the limits to `host`, and returns the requests.
-fn apply_resources(deploy: &mut Keys, host: &mut HostConfig) -> Result<Vec<(&'static str, String)>, String> {
-    let mut resources = deploy.take_section("resources");
+fn apply_resources(
+    draft: &mut Draft<'_>,
+    host: &mut HostConfig,
+) -> Result<Vec<(&'static str, String)>, String> {
+    let mut resources = draft.deploy.take_section("resources");
     let mut limits = resources.take_section("limits");
     let mut reservations = resources.take_section("reservations");
 
     host.nano_cpus = limits.take_parsed("cpus")?.map(nano_cpus).or(host.nano_cpus);
     host.memory = limits.take_parsed("memory")?.or(host.memory);
     host.pids_limit = limits.take_parsed("pids")?.or(host.pids_limit);
+
+    for (keys, key) in [(&mut draft.keys, "gpus"), (&mut reservations, "devices")] {
+        if draft.context.reserves_devices {
+            for item in keys.take_items(key) {
+                host.device_requests.get_or_insert_default().push(device_request(item, key == "gpus")?);
+            }
+        } else if !keys.take(key).is_null() {
+            keys.warn(format!(
+                "service {} runs without the devices that it reserves: deploy with --reserve-devices",
+                draft.name
+            ));
+        }
+    }
 
     let cpu =
         reservations.take_parsed::<f64>("cpus")?.map(|cpus| ("cpu", format!("{}m", (cpus * 1000.0).round())));

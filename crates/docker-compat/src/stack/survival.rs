@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 
 use api::Object;
+use api::containers::process::Process;
+use api::devices::Inventory;
+use api::typed::Workload;
 use serde_json::Value;
 
 use super::{Condition, Service, Stack, placement};
@@ -102,6 +105,12 @@ pub fn summary(stack: &Stack, cluster: &Cluster) -> Vec<String> {
             continue;
         }
 
+        if count_nodes_with_devices(service, cluster) == Some(0) {
+            affected.insert(name);
+            details.push(format!("Service {name} cannot run: no suitable node has its devices."));
+            continue;
+        }
+
         let obstacles = obstacles(service, cluster);
         if !obstacles.is_empty() {
             affected.insert(name);
@@ -162,6 +171,9 @@ fn obstacles(service: &Service, cluster: &Cluster) -> Vec<String> {
         None if count_suitable_nodes(service, cluster) == Some(1) => {
             "No second node meets its placement constraints: label another node, or relax them".into()
         }
+        None if count_nodes_with_devices(service, cluster) == Some(1) => {
+            "No second node has its devices: add one that does".into()
+        }
         None => return Vec::new(),
     };
 
@@ -173,6 +185,25 @@ fn count_suitable_nodes(service: &Service, cluster: &Cluster) -> Option<usize> {
     let rules = placement::rules(&service.workload);
     let nodes = cluster.nodes.as_ref()?.iter();
     Some(nodes.filter(|node| rules.iter().all(|rule| meets(node, rule))).count())
+}
+
+/// Like [`count_suitable_nodes`], for those that also have the service's CDI devices, free or not.
+fn count_nodes_with_devices(service: &Service, cluster: &Cluster) -> Option<usize> {
+    let rules = placement::rules(&service.workload);
+    let template = Workload::of(&service.workload).spec().template();
+    let selection = Process::of_template(template).cdi_devices;
+
+    let has_devices = |node: &Object| {
+        let inventory = Inventory::of(node);
+        selection.iter().all(|(kind, names)| {
+            let count = api::resources::limit(template.spec(), kind).units();
+            inventory.has_all(kind, names)
+                && (!names.is_empty() || inventory.devices(kind).len() as i64 >= count)
+        })
+    };
+
+    let nodes = cluster.nodes.as_ref()?.iter();
+    Some(nodes.filter(|node| has_devices(node) && rules.iter().all(|rule| meets(node, rule))).count())
 }
 
 fn meets(node: &Object, rule: &Value) -> bool {

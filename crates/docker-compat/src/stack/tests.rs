@@ -24,6 +24,7 @@ fn context(existing: &[Object]) -> Context<'_> {
         existing,
         replicated_size: None,
         read_shipment: None,
+        reserves_devices: false,
     }
 }
 
@@ -370,4 +371,40 @@ fn an_existing_volume_keeps_its_class() {
 fn misspelled_restart_policy_warns() {
     let warnings = stack(json!({"restart": "No"})).warnings.concat();
     assert!(warnings.contains("\"No\" is unknown"), "{warnings}");
+}
+
+#[test]
+fn devices_are_reserved_only_on_request() {
+    let limits = |stack: &Stack| template(stack).0["spec"]["containers"][0]["resources"]["limits"].clone();
+    let reservations = json!({"devices": [{"capabilities": ["gpu"], "count": 2}]});
+
+    for service in
+        [json!({"gpus": [{"count": 2}]}), json!({"deploy": {"resources": {"reservations": reservations}}})]
+    {
+        let plain = stack(service.clone());
+        assert_eq!(template(&plain), template(&stack(json!({}))));
+        assert!(matches!(&plain.warnings[..], [only] if only.contains("--reserve-devices")));
+
+        let mut project = project(service);
+        project["secrets"] = json!({});
+        let reserving = translate(project, &Context { reserves_devices: true, ..context(&[]) }).unwrap();
+        assert_eq!(limits(&reserving), json!({"nvidia.com/gpu": "2"}));
+        assert_eq!(reserving.warnings, [""; 0]);
+
+        let cluster = survival::Cluster { voters: Some(3), nodes: Some(vec![Object::default(); 3]) };
+        assert!(
+            survival::summary(&reserving, &cluster).concat().contains("no suitable node has its devices")
+        );
+    }
+}
+
+#[test]
+fn cdi_device_does_not_pin_its_service() {
+    let stack = stack(json!({"devices": [{"source": "a.test/gpu=0", "target": "1", "permissions": "rwm"}]}));
+
+    assert_eq!(
+        template(&stack).annotation("skein.dev/process"),
+        Some(r#"{"cdiDevices":{"a.test/gpu":["0:1"]}}"#)
+    );
+    assert_eq!(required_node(&stack.services[0].workload), None);
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use api::Object;
 use api::annotations::ROLLBACK;
+use api::containers::process::Process;
 use api::containers::sandbox::Sandbox;
 use api::network::ALIASES;
 use api::stacks::{PER_NODE_CLAIMS, STABLE_ADDRESS};
@@ -100,6 +101,8 @@ pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool
         Some("the old pod has a port or an address that the new one needs, so it stops first")
     } else if has_replicated_volume {
         Some("a replicated volume has a single writer, so the old pod stops first")
+    } else if !Process::of(&pod)?.cdi_devices.is_empty() {
+        Some("the old pod has devices that the new one may need, so it stops first")
     } else {
         None
     };

@@ -125,6 +125,10 @@ pub(super) fn mounts(input: &BundleInput) -> Result<Vec<Mount>, BundleError> {
             options.extend(tmpfs.flags.iter().map(String::as_str));
         }
 
+        if let Some(mount) = input.spec.device_edits.mounts.iter().find(|mount| mount.target == bind.target) {
+            options.extend(mount.flags.iter().map(String::as_str));
+        }
+
         mounts.push(mount(&bind.target, "bind", &bind.source, &options));
     }
 

@@ -18,7 +18,9 @@
 //! in Docker, granting a capability allows the calls that need it.
 //!
 //! A filter cannot read the address family in `socketcall` on 32-bit x86 either, so libseccomp extends the rules for
-//! `socket` to every socket that is created that way. The direct 32-bit `socket` call works.
+//! `socket` to every socket that is created that way. The direct 32-bit `socket` call works. With
+//! `allows_socketcall`, those rules are left out. Keeping them for direct calls would protect nothing, because any
+//! x86 program can use `socketcall`.
 
 use libcontainer::oci_spec::OciSpecError;
 use libcontainer::oci_spec::runtime::{
@@ -100,7 +102,10 @@ const AF_VSOCK: u64 = 40;
 const TIOCSTI: u64 = 0x5412;
 const TIOCLINUX: u64 = 0x541c;
 
-pub(super) fn profile(capabilities: &Capabilities) -> Result<LinuxSeccomp, OciSpecError> {
+pub(super) fn profile(
+    capabilities: &Capabilities,
+    allows_socketcall: bool,
+) -> Result<LinuxSeccomp, OciSpecError> {
     let mut rules = Vec::new();
     for (unlocked_by, names) in DENIED_SYSCALLS {
         if !unlocked_by.iter().any(|capability| capabilities.contains(capability)) {
@@ -113,7 +118,9 @@ pub(super) fn profile(capabilities: &Capabilities) -> Result<LinuxSeccomp, OciSp
         rules.extend(NAMESPACE_FLAGS.map(|flag| deny_when("clone", 0, flag, flag)));
     }
 
-    rules.extend([AF_ALG, AF_VSOCK].map(|family| deny_when("socket", 0, 0xffff_ffff, family)));
+    if !(allows_socketcall && architectures().contains(&Arch::ScmpArchX86)) {
+        rules.extend([AF_ALG, AF_VSOCK].map(|family| deny_when("socket", 0, 0xffff_ffff, family)));
+    }
     rules.extend([TIOCSTI, TIOCLINUX].map(|request| deny_when("ioctl", 1, 0xffff_ffff, request)));
 
     LinuxSeccompBuilder::default()

@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use libcontainer::oci_spec::runtime::{LinuxDevice, LinuxDeviceType};
 
 use super::PrepareError;
-use crate::bundle::GrantedDevice;
-use crate::spec::Device;
+use crate::bundle::{BindMount, GrantedDevice, Origin};
+use crate::cdi::{DeviceMount, DeviceNode};
+use crate::spec::{Device, Propagation};
 
 /// Entries in /dev that each container has its own instance of.
 const PER_CONTAINER_ENTRIES: [&str; 5] = ["console", "ptmx", "pts", "shm", "mqueue"];
@@ -42,6 +43,31 @@ pub(super) fn resolve(requested: &Device) -> Result<Vec<GrantedDevice>, PrepareE
     };
 
     Ok(devices.into_iter().map(grant).collect())
+}
+
+pub(super) fn grant_cdi_node(node: &DeviceNode) -> GrantedDevice {
+    let kind = if node.number.is_block { LinuxDeviceType::B } else { LinuxDeviceType::C };
+
+    let mut device = LinuxDevice::default();
+    device.set_path(node.target.clone().into()).set_typ(kind).set_file_mode(Some(node.mode));
+    device.set_major(node.number.major.into()).set_minor(node.number.minor.into());
+    device.set_uid(node.uid).set_gid(node.gid);
+
+    GrantedDevice { device, source: node.source.clone(), permissions: node.permissions.clone() }
+}
+
+pub(super) fn cdi_bind(mount: &DeviceMount) -> BindMount {
+    // Nothing can be mounted below a file, and a driver has dozens of them.
+    let is_private = mount.is_private && mount.is_directory;
+
+    BindMount {
+        source: mount.source.clone(),
+        target: mount.target.clone(),
+        read_only: mount.read_only,
+        propagation: if is_private { Propagation::Private } else { Propagation::default() },
+        origin: Origin::HostPath,
+        is_file: !mount.is_directory,
+    }
 }
 
 /// Symlinks are not followed. A device that cannot be read has just been removed, and is left out.

@@ -101,7 +101,10 @@ pub(super) fn prepare(
     let attempt = spec.attempt;
     let targets =
         spec.mounts.iter().map(|mount| &mount.target).chain(spec.devices.iter().map(|device| &device.target));
-    let mounts = targets.chain(&spec.message_path).cloned().collect();
+    let edits = &spec.device_edits;
+    let cdi_targets =
+        edits.mounts.iter().map(|mount| &mount.target).chain(edits.nodes.iter().map(|node| &node.target));
+    let mounts = targets.chain(cdi_targets).chain(&spec.message_path).cloned().collect();
     let added_groups = spec.security.added_groups.clone();
     let keeps_files = spec.keeps_files;
     let record = AttemptRecord {
@@ -136,12 +139,19 @@ pub(super) fn prepare(
     fill_volumes(inner, pod, &paths, spec, &binds)
         .map_err(failed_to("copy the image's files into a new volume"))?;
 
-    let granted_devices = spec.devices.iter().map(devices::resolve).collect::<Result<Vec<_>, _>>()?.concat();
+    let mut granted_devices =
+        spec.devices.iter().map(devices::resolve).collect::<Result<Vec<_>, _>>()?.concat();
+    granted_devices.extend(edits.nodes.iter().map(devices::grant_cdi_node));
     binds.extend(granted_devices.iter().filter_map(device_bind));
+    binds.extend(edits.mounts.iter().map(devices::cdi_bind));
+
+    let mut directories = resolved.directories;
+    directories
+        .extend(edits.mounts.iter().filter(|mount| mount.is_directory).map(|mount| mount.source.clone()));
 
     // Mount parent paths first, regardless of their order in the spec.
     binds.sort_by_key(|bind| Path::new(&bind.target).components().count());
-    check_file_types(&root, &binds, &resolved.directories)?;
+    check_file_types(&root, &binds, &directories)?;
 
     let mut namespaces = namespaces::of_pod(&inner.paths, pod);
     let joined_pid = namespaces::joined_process(inner, pod).map_err(failed_to("join the PID namespace"))?;

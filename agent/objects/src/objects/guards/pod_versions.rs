@@ -1,5 +1,6 @@
 //! Refuses the pod features that nodes of an earlier release would get wrong.
 
+use api::containers::process::Process;
 use api::errors::ApiError;
 use api::runtime_class;
 use control::features;
@@ -26,6 +27,15 @@ fn check_at(version: Version, write: WriteAttempt<'_>) -> Result<(), ApiError> {
         return Err(needs_upgrade("runtimeClassName"));
     }
 
+    if version < features::RELEASE_0_4
+        && let Some((old, new)) = write.templates()
+        && let Some(setting) = Process::of_template(new).setting_since_0_4()
+        && old.map(Process::of_template) != Some(Process::of_template(new))
+    {
+        let message = format!("{setting} needs skein 0.4.0 or later on every node: run 'skein upgrade'");
+        return Err(ApiError::BadRequest(message));
+    }
+
     Ok(())
 }
 
@@ -41,6 +51,21 @@ mod tests {
 
     use super::*;
     use agent_cluster::testing::Bed;
+
+    #[test]
+    fn socketcall_and_cdi_devices_wait_for_the_upgrade() {
+        let view = Bed::upgraded().view();
+
+        for settings in [r#"{"allowSocketcall":true}"#, r#"{"cdiDevices":{"a.test/gpu":[]}}"#] {
+            let pod = Object(json!({"metadata": {"annotations": {"skein.dev/process": settings}}}));
+            let passes = |version, old| {
+                let write = WriteAttempt { view: &view, kind: Pod::KIND, part: Part::Main, old, new: &pod };
+                check_at(Version(version), write).is_ok()
+            };
+
+            assert_eq!([passes(6, None), passes(6, Some(&pod)), passes(7, None)], [false, true, true]);
+        }
+    }
 
     #[test]
     fn resizes_and_new_runtime_classes_wait_for_the_upgrade() {

@@ -1,4 +1,4 @@
-//! Checks whether a pod may run on this node now: its lease, the pod that it replaces, and its host ports.
+//! Checks whether a pod may run on this node now: its lease, the pod that it replaces, its devices and its host ports.
 //!
 //! `control::fencing` grants the leases, and [`plan`] decides what runs next.
 
@@ -12,7 +12,7 @@ use api::{Object, duration, keys};
 use control::fencing;
 use images::files;
 use jiff::SignedDuration;
-use runtime::state::PodState;
+use runtime::state::{ContainerStatus, PodState};
 use tokio::sync::mpsc;
 use tracing::warn;
 
@@ -61,6 +61,23 @@ impl PodTask {
         let is_admitted = self.host.fencing.state.borrow().admitted.contains(pod.uid());
         (is_admitted || !fencing::is_exclusive(&self.cluster.store.view(), pod))
             && !self.shared.replaced.blocks(pod)
+    }
+
+    /// Frees the pod's devices once it has stopped permanently. That precedes the status which reports the stop.
+    pub(super) fn follow_devices(
+        &self,
+        pod: Option<&Object>,
+        state: Option<&PodState>,
+        facts: &plan::ObservedPod,
+    ) {
+        let mut containers = state.iter().flat_map(|state| &state.containers);
+        let is_running = containers.any(|container| matches!(container.status, ContainerStatus::Running(_)));
+
+        if plan::stops_all(pod, facts) && self.starts.is_idle() && !is_running {
+            self.host.devices.release(&self.uid);
+        } else if let Some(pod) = pod {
+            self.host.devices.announce(&self.uid, pod);
+        }
     }
 
     /// After a thaw, the probes start over and results from before it are dropped.

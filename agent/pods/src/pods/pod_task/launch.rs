@@ -7,7 +7,9 @@ use std::time::Duration;
 use agent_cluster::clock;
 use agent_cluster::events::Report;
 use agent_cores::pods::fields;
-use api::typed::Pod;
+use agent_objects::objects::guards::pod_security;
+use api::containers::process::Process;
+use api::typed::{Pod, PodTemplateSpec};
 use api::{Object, containers};
 use runtime::ids::{ContainerName, PodUid};
 use runtime::spec::ContainerSpec;
@@ -27,6 +29,8 @@ use crate::pods::{PodHost, claims, spec};
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Attempts whose failure is not reported, while the new claim of a Docker-style container gets its volume.
 const QUIET_VOLUME_ATTEMPTS: u32 = 5;
+/// The same for a device, which a container that has just been removed may still have.
+const QUIET_DEVICE_ATTEMPTS: u32 = 2;
 
 pub(super) enum Outcome {
     /// The runtime has a record of the new attempt, which may have exited already.
@@ -63,7 +67,7 @@ impl Launch {
         if *cancelled.borrow() {
             return Outcome::Skipped;
         }
-        let spec = match spec_result {
+        let spec = match spec_result.and_then(|spec| self.with_devices(spec)) {
             Ok(spec) => spec,
             Err(error) => return Outcome::NotPrepared(error),
         };
@@ -110,8 +114,37 @@ impl Launch {
         }
     }
 
+    fn with_devices(&self, mut spec: ContainerSpec) -> Result<ContainerSpec, ActionError> {
+        match self.host.devices.allocate(&self.uid, &self.pod, &self.name) {
+            Ok(edits) => spec.set_device_edits(edits),
+            Err(error) if self.failures < QUIET_DEVICE_ATTEMPTS => return Err(failed(error)),
+            Err(error) => return Err(self.container_error(Reason::DeviceUnavailable, error)),
+        }
+
+        Ok(spec)
+    }
+
+    /// An API server that could not read the pod's process settings has admitted them unchecked.
+    fn check_pod_security(&self) -> Result<(), ActionError> {
+        let template = PodTemplateSpec::of(&self.pod);
+        if Process::of_template(template).setting_since_0_4().is_none() {
+            return Ok(());
+        }
+
+        let standard = pod_security::policy(&self.host.cluster.store.view(), self.pod.namespace()).enforce;
+        match standard.violation(template) {
+            Some(violation) => Err(self.container_error(
+                Reason::CreateContainerConfigError,
+                format!("the pod violates {violation}"),
+            )),
+            None => Ok(()),
+        }
+    }
+
     /// Gets the volumes and the image that an attempt needs, and builds its spec.
     pub(super) async fn container_spec(&mut self, attempt: u32) -> Result<ContainerSpec, ActionError> {
+        self.check_pod_security()?;
+
         let pod = match claims::resolve(&self.host.objects, &self.host.runtime, &self.pod).await {
             Ok(resolved_pod) => resolved_pod,
             Err(message) if self.awaits_volume() => return Err(failed(message)),

@@ -55,6 +55,7 @@ pub(super) fn apply(
     spec.log_max_bytes = process.log_size;
     spec.log_max_files = process.log_file_count();
     spec.security.added_groups = process.groups;
+    spec.security.allows_socketcall = Process::of(pod).is_ok_and(|process| process.allow_socketcall);
 
     // Images for VPNs create /dev/net/tun themselves.
     spec.security.may_create_devices = pod.annotation_is_true(containers::CONTAINER);

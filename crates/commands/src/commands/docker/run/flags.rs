@@ -204,9 +204,12 @@ pub struct Flags {
     /// Grant all capabilities and the node's devices, and make /sys and cgroups writable.
     #[arg(long, help_heading = SECURITY)]
     pub privileged: bool,
-    #[arg(help = "Add a device of the node, or a directory of devices: PATH[:CONTAINER_PATH][:rwm]", long, help_heading = SECURITY)]
+    #[arg(help = "Add a device of the node, or a directory of devices: PATH[:CONTAINER_PATH][:rwm]; or a CDI device (experimental): VENDOR/CLASS=NAME", long, help_heading = SECURITY)]
     pub device: Vec<String>,
-    /// Security option: no-new-privileges, seccomp=unconfined, label=disable, apparmor=unconfined or apparmor=PROFILE.
+    /// GPUs for this container alone, through CDI (experimental): all, a number, or device=NAME.
+    #[arg(long, value_name = "GPUS", help_heading = SECURITY)]
+    pub gpus: Vec<String>,
+    /// Security option: no-new-privileges, seccomp=unconfined, socketcall=allow, label=disable, apparmor=unconfined or apparmor=PROFILE.
     #[arg(long, value_name = "OPTION", help_heading = SECURITY)]
     pub security_opt: Vec<String>,
     /// Set a namespaced kernel parameter: NAME=VALUE.

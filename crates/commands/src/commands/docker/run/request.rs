@@ -133,6 +133,7 @@ fn host_config(flags: &Flags, directory: &str) -> Result<HostConfig, String> {
         ipc_mode: flags.ipc.clone(),
         sysctls: Some(values::pairs("--sysctl", &flags.sysctl)?),
         devices: parse_each(&flags.device, values::device)?,
+        device_requests: parse_each(&flags.gpus, docker_compat::devices::parse_gpus)?,
         log_config: Some(HostConfigLogConfig {
             typ: flags.log_driver.clone(),
             config: Some(values::pairs("--log-opt", &flags.log_opt)?),

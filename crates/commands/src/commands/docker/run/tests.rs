@@ -63,6 +63,8 @@ fn pod_and_volumes(line: &str) -> Result<(Value, Vec<String>), String> {
 fn inspect_returns_what_the_flags_asked_for() {
     for (flags, pointer, expected) in [
         ("--ulimit nofile=1:2", "/HostConfig/Ulimits", json!([{"Name": "nofile", "Soft": 1, "Hard": 2}])),
+        ("--gpus 2", "/HostConfig/DeviceRequests/0/Count", json!(2)),
+        ("--device a.test/gpu=0:1", "/HostConfig/DeviceRequests/0/DeviceIDs/0", json!("a.test/gpu=0:1")),
         (
             "--device /dev/a:/dev/b:r",
             "/HostConfig/Devices/0",
@@ -134,7 +136,7 @@ fn no_unsupported_flag_is_dropped_silently() {
         );
     }
 
-    assert!(pod_and_volumes("--gpus all nginx").unwrap_err().contains("--device"));
+    assert!(pod_and_volumes("--runtime nvidia nginx").unwrap_err().contains("--gpus"));
 }
 
 #[test]

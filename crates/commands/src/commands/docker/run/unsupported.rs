@@ -14,7 +14,7 @@ const OBJECTS: Shape = |_| json!([{}]);
 const MAP: Shape = |text| json!({text: "1"});
 
 /// Each flag with its field of `HostConfig`.
-const HOST_CONFIG_FLAGS: [(&str, &str, Shape); 20] = [
+const HOST_CONFIG_FLAGS: [(&str, &str, Shape); 19] = [
     ("annotation", "Annotations", MAP),
     ("blkio-weight", "BlkioWeight", NUMBER),
     ("blkio-weight-device", "BlkioWeightDevice", OBJECTS),
@@ -28,7 +28,6 @@ const HOST_CONFIG_FLAGS: [(&str, &str, Shape); 20] = [
     ("device-read-iops", "BlkioDeviceReadIOps", OBJECTS),
     ("device-write-bps", "BlkioDeviceWriteBps", OBJECTS),
     ("device-write-iops", "BlkioDeviceWriteIOps", OBJECTS),
-    ("gpus", "DeviceRequests", OBJECTS),
     ("isolation", "Isolation", TEXT),
     ("runtime", "Runtime", TEXT),
     ("storage-opt", "StorageOpt", MAP),

@@ -126,9 +126,11 @@ pub fn ulimit(text: &str) -> Result<ResourcesUlimits, String> {
     })
 }
 
-/// `PATH[:CONTAINER_PATH][:PERMISSIONS]`
+/// `PATH[:CONTAINER_PATH][:PERMISSIONS]`, or `VENDOR/CLASS=NAME`
 pub fn device(text: &str) -> Result<DeviceMapping, String> {
     let (path, target, permissions) = match text.split(':').collect::<Vec<_>>()[..] {
+        // The name of a CDI device can contain colons.
+        _ if api::devices::split_qualified(text).is_some() => (text, "", ""),
         [path] => (path, "", ""),
         [path, target] if target.starts_with('/') => (path, target, ""),
         [path, permissions] => (path, "", permissions),

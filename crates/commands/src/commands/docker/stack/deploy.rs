@@ -54,6 +54,9 @@ pub struct Deploy {
     /// Send the project's files that services mount read-only with the stack, so that these can run on any node.
     #[arg(long)]
     ship_files: bool,
+    /// Give services the GPUs and other devices that they reserve, through CDI (experimental).
+    #[arg(long)]
+    reserve_devices: bool,
     /// Wait until all services are ready.
     #[arg(long)]
     wait: bool,
@@ -128,6 +131,7 @@ impl Deploy {
                 existing: &existing_objects,
                 replicated_size: self.replicate_volumes,
                 read_shipment: inputs.read_shipment,
+                reserves_devices: self.reserve_devices,
             };
 
             stack::translate(project.clone(), &context).map_err(CommandError::Failed)

@@ -56,6 +56,7 @@ pub async fn run(
         user: user.clone(),
         network: request.network,
         hosts: request.hosts,
+        allows_socketcall: request.options.allows_socketcall(),
         lines,
         tokio: Handle::current(),
     };
@@ -109,6 +110,7 @@ struct Host {
     user: Option<Arc<RemoteUser>>,
     network: Option<String>,
     hosts: Vec<(String, String)>,
+    allows_socketcall: bool,
     lines: Sender<Bytes>,
     tokio: Handle,
 }
@@ -120,7 +122,11 @@ impl Host {
     }
 
     fn cache_key(&self, step: &Digest) -> Digest {
-        self.cache_scope().map_or(*step, |scope| Digest::of(format!("{step} {scope}").as_bytes()))
+        // A step may have ignored the failure of a socket.
+        let step =
+            if self.allows_socketcall { Digest::of(format!("socketcall {step}").as_bytes()) } else { *step };
+
+        self.cache_scope().map_or(step, |scope| Digest::of(format!("{step} {scope}").as_bytes()))
     }
 
     async fn base_image(&self, name: &str) -> io::Result<Object> {

@@ -49,6 +49,7 @@ async fn run_in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<La
     let mut spec = ContainerSpec::new(name.clone(), run.image);
     spec.command = Some(run.command);
     spec.env = run.env.into_iter().collect();
+    spec.security.allows_socketcall = host.allows_socketcall;
 
     // Like a best-effort pod: sudo works, and it is killed first when memory runs out.
     spec.security.no_new_privileges = false;

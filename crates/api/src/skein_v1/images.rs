@@ -133,6 +133,15 @@ pub struct BuildOptions {
     pub export: Option<String>,
 }
 
+/// The build argument that lets 32-bit x86 programs create sockets. Docker's clients and Compose can pass nothing else.
+pub const SOCKETCALL_ARGUMENT: &str = "SKEIN_ALLOW_SOCKETCALL";
+
+impl BuildOptions {
+    pub fn allows_socketcall(&self) -> bool {
+        self.args.get(SOCKETCALL_ARGUMENT).is_some_and(|value| value == "1" || value == "true")
+    }
+}
+
 /// Response of `POST build-plan`, and the last line of `POST build`. Both have status 200.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
@@ -152,6 +161,9 @@ pub struct BuildPlan {
     pub images: Vec<(String, usize)>,
     /// Build arguments without an `ARG`.
     pub unused: Vec<String>,
+    /// The node will honour [`SOCKETCALL_ARGUMENT`].
+    #[serde(default, rename = "allowsSocketcall", skip_serializing_if = "std::ops::Not::not")]
+    pub allows_socketcall: bool,
 }
 
 /// A line of `POST build` before the last.

@@ -59,8 +59,11 @@ pub async fn plan(query: &Query, request: hyper::Request<Incoming>) -> Reply {
         return Err(ApiError::BadRequest(format!("{}: {why}", options.context)));
     }
 
-    let plan = StagePlan::of(&options)
-        .map(|stage_plan| BuildPlan { images: stage_plan.images, unused: stage_plan.unused_args });
+    let plan = StagePlan::of(&options).map(|stage_plan| BuildPlan {
+        images: stage_plan.images,
+        unused: stage_plan.unused_args,
+        allows_socketcall: options.allows_socketcall(),
+    });
     http::reply(200, &outcome(plan))
 }
 

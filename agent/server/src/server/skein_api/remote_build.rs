@@ -58,6 +58,7 @@ pub async fn check(
     let rights = admit(builder, caller, namespace, &request).await?;
 
     let options = request.build.options;
+    let allows_socketcall = options.allows_socketcall();
     let plan = clock::blocking(move || StagePlan::of(&options)).await;
     let plan = plan.map_err(|error| ApiError::Internal(error.to_string()))?.and_then(|plan| {
         let mut images = Vec::new();
@@ -67,7 +68,7 @@ pub async fn check(
             }
         }
 
-        Ok(BuildPlan { images, unused: plan.unused_args })
+        Ok(BuildPlan { images, unused: plan.unused_args, allows_socketcall })
     });
 
     http::reply(200, &outcome(plan))

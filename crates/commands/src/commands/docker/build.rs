@@ -15,10 +15,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use api::containers::process::ALLOW_SOCKETCALL;
 use api::reference::{OWN_REGISTRY, Reference};
 use api::skein_v1::{
     BuildEvent, BuildOptions, BuildOutcome, BuildPlan, BuildRequest, Endpoint, ExportedFiles,
-    IMAGE_CONTEXT_PREFIX, ImageId, PrunedCache, RemoteBuildRequest, check_build_platform,
+    IMAGE_CONTEXT_PREFIX, ImageId, PrunedCache, RemoteBuildRequest, SOCKETCALL_ARGUMENT,
+    check_build_platform,
 };
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::{Args, Subcommand};
@@ -88,6 +90,9 @@ pub struct Build {
     /// Network for RUN instructions: a network name, 'host' or 'none'.
     #[arg(long)]
     network: Option<String>,
+    /// Let 32-bit x86 programs in RUN instructions create sockets.
+    #[arg(long, value_name = "OPTION", value_parser = [ALLOW_SOCKETCALL])]
+    security_opt: Option<String>,
     /// Print only the image ID.
     #[arg(short, long)]
     quiet: bool,
@@ -231,7 +236,7 @@ impl Build {
         let inode = Path::new(&request.options.context).metadata()?.ino();
         let path = Endpoint::PlanBuild.with_query(&format!("inode={inode}"));
         let plan: BuildPlan = dockerfile.check(client.post(&path, request).await?)?;
-        warn_about_unused_arguments(&plan);
+        check_arguments(&request.options, &plan)?;
 
         for (image, line) in plan.images {
             let policy = if self.pull { "always" } else { "missing" };
@@ -268,7 +273,7 @@ impl Build {
         let check =
             call_endpoint(client, Endpoint::CheckRemoteBuild(&self.namespace), "", Some(json!(request)));
         let plan: BuildPlan = dockerfile.check(check.await.map_err(remote::explain_denial)?)?;
-        warn_about_unused_arguments(&plan);
+        check_arguments(&request.build.options, &plan)?;
 
         let images: Vec<_> = plan.images.iter().filter_map(|(name, _)| Reference::parse(name).ok()).collect();
         request.logins = String::from_utf8_lossy(&images::logins_for(client, &images).await?).into();
@@ -391,13 +396,15 @@ impl Build {
             Some((name, value)) => Some((name.into(), value.into())),
             None => Some((text.clone(), std::env::var(text).ok()?)),
         });
+        let socketcall =
+            self.security_opt.is_some().then(|| (SOCKETCALL_ARGUMENT.to_string(), "1".to_string()));
         let labels = self.label.iter().map(|text| text.split_once('=').unwrap_or((text, "")));
 
         let options = BuildOptions {
             dockerfile: dockerfile.text.clone(),
             context: context.directory.to_string_lossy().into(),
             ignore,
-            args: args.collect(),
+            args: args.chain(socketcall).collect(),
             labels: labels.map(|(key, value)| (key.into(), value.into())).collect(),
             secrets: self.secret.iter().map(|text| read_secret(text)).collect::<Result<_, _>>()?,
             target: self.target.clone(),
@@ -414,10 +421,24 @@ impl Build {
     }
 }
 
-fn warn_about_unused_arguments(plan: &BuildPlan) {
-    for name in plan.unused.iter().filter(|name| *name != "BUILDKIT_CONTEXT_KEEP_GIT_DIR") {
-        output::warn(&format!("the Dockerfile has no ARG {}", json!(name)));
+/// Reports the build arguments that would have no effect.
+fn check_arguments(options: &BuildOptions, plan: &BuildPlan) -> Result<(), CommandError> {
+    if options.allows_socketcall() && !plan.allows_socketcall {
+        return Err(CommandError::Failed(format!(
+            "{ALLOW_SOCKETCALL} needs skein 0.4.0 or later on the node that builds: run 'skein upgrade'"
+        )));
     }
+
+    for name in &plan.unused {
+        match name.as_str() {
+            "BUILDKIT_CONTEXT_KEEP_GIT_DIR" => {}
+            SOCKETCALL_ARGUMENT if plan.allows_socketcall => {}
+            SOCKETCALL_ARGUMENT => output::warn(&format!("{name} has an effect only if it is 1 or true")),
+            _ => output::warn(&format!("the Dockerfile has no ARG {}", json!(name))),
+        }
+    }
+
+    Ok(())
 }
 
 /// Shows a build's progress, and writes the files that it sends to `export`.

@@ -62,6 +62,7 @@ fn short_cases_on_one_cluster() {
         network::k3s::dns_has_nodes_records_and_forwarders(world),
         network::k3s::ca_issuer_signs_with_an_existing_key(world),
         images::build_contexts::build_contexts_come_from_git_archives_and_names(world),
+        workloads::socketcall::i386_sockets_need_the_option(world),
         docker::engine_api::container_runs_through_its_nodes_socket(world),
         docker::engine_api::errors_have_dockers_format(world),
         docker::engine_containers::log_has_one_frame_per_line(world),

@@ -3,6 +3,7 @@
 pub mod applications;
 pub mod controller_effects;
 pub mod controllers;
+pub mod devices;
 pub mod jobs;
 pub mod node_resources;
 pub mod pod_features;
@@ -13,5 +14,6 @@ pub mod probes;
 pub mod resizing;
 pub mod rollouts;
 pub mod scheduling;
+pub mod socketcall;
 pub mod stateful_and_daemon_sets;
 pub mod termination;

@@ -169,6 +169,7 @@ fn users_build_and_deploy_from_outside() {
         users_see_and_share_their_own_repositories(ann, bob),
         tenant_reads_only_images_that_it_may_pull(ann, bob),
         tenant_gets_nothing_of_the_node(ann),
+        baseline_refuses_socketcall(ann),
         tenants_share_no_cache(admin, ann, bob),
         steps_are_in_the_namespaces_network(ann, bob),
         stacks_are_built_and_deployed(admin, ann),
@@ -365,6 +366,15 @@ fn tenant_gets_nothing_of_the_node(ann: &Laptop<'_>) {
         let response =
             world.host(BUILDER).command(["sh", "-c", &line]).stdin(format!("{request}\n")).run_ok().unwrap();
         assert!(response.contains(expected), "{options}: {response}");
+    }
+}
+
+fn baseline_refuses_socketcall(ann: &Laptop<'_>) {
+    for option in ["--security-opt socketcall=allow", "--build-arg SKEIN_ALLOW_SOCKETCALL=true"] {
+        ann.fails(
+            &ann.build(&format!("-t {REGISTRY}/ann/old {option}"), "FROM small:1"),
+            "violates PodSecurity",
+        );
     }
 }
 

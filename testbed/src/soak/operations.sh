@@ -195,6 +195,7 @@ repeat_diagnosis() {
 {apiVersion: networking.k8s.io/v1, kind: Ingress, spec: {rules: [$(ingress_rule "$name")]},
   metadata: {name: $name, annotations: {nginx.ingress.kubernetes.io/backend-protocol: HTTPS}}}
 YAML
+    eventually prints "$address" skein get ingress "$name" --output json
     eventually prints 502 fetch --include --header "host: $name.test" "http://$address/"
     prints 'status 502' skein why "ingress/$name"
     skein delete ingress "$name"

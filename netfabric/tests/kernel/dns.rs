@@ -7,6 +7,7 @@ use netfabric::Protocol;
 use netfabric::dns::{
     DnsServer, NamedEndpoint, NamedPod, NamedPort, NamedService, Records, ServiceAddresses, Sockets,
 };
+use socket2::{Domain, Socket};
 use tokio::sync::watch;
 
 use crate::harness::{Netns, OUTSIDE_ADDRESS, VIP, World};
@@ -272,4 +273,46 @@ async fn one_pod_cannot_take_all_tcp_connections() {
     let query = format!("@{LOCAL_DNS} +short web.default.svc.cluster.local");
     assert_eq!(dig(other_pod, &format!("+tcp {query}")).await.trim(), "10.43.1.1");
     assert_eq!(dig(greedy_pod, &query).await.trim(), "10.43.1.1");
+}
+
+#[tokio::test]
+async fn query_without_a_checksum_reaches_a_server_on_another_port() {
+    const PORT: u16 = 10_053;
+
+    let mut world = World::running(2, 1).await;
+    let mut servers = Vec::new();
+    for index in 0..2 {
+        let mut desired = world.desired(index);
+        desired.services.set_dns_port(PORT);
+        world.nodes[index].fabric.as_mut().unwrap().reconcile(desired.into()).await;
+
+        let addresses =
+            listen_addresses(&world, index).into_iter().map(|address| (address.ip(), PORT).into());
+        servers.push(start_server(&world.nodes[index].netns, addresses.collect(), Vec::new()));
+    }
+
+    let pod = world.nodes[0].pods[0].netns.clone();
+    for server in [LOCAL_DNS, FALLBACK_DNS] {
+        let client = pod.spawn(move || query_without_checksum(server));
+        let response = tokio::task::spawn_blocking(|| client.join().unwrap()).await.unwrap();
+        assert!(response.ends_with(&VIP.octets()), "{server}: {response:?}");
+    }
+}
+
+/// Asks for the address of the Service `web`.
+fn query_without_checksum(server: &str) -> Vec<u8> {
+    let receiver = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
+    receiver.connect((server, 53)).unwrap();
+    receiver.set_read_timeout(Some(stretch(Duration::from_secs(3)))).unwrap();
+
+    let query = b"\0\x01\x01\0\0\x01\0\0\0\0\0\0\x03web\x07default\x03svc\x07cluster\x05local\0\0\x01\0\x01";
+    let header = [receiver.local_addr().unwrap().port(), 53, 8 + query.len() as u16, 0].map(u16::to_be_bytes);
+    let sender = Socket::new(Domain::IPV4, libc::SOCK_RAW.into(), Some(socket2::Protocol::UDP)).unwrap();
+    sender
+        .send_to(&[header.as_flattened(), &query[..]].concat(), &receiver.peer_addr().unwrap().into())
+        .unwrap();
+
+    let mut response = [0; 512];
+    let length = receiver.recv(&mut response).unwrap();
+    response[..length].to_vec()
 }

@@ -3,8 +3,7 @@
 //! The port is rewritten without state, after every filter on the way in and before every filter on the way out.
 //! Connection tracking, policies, host firewalls and other nodes therefore see only port 53.
 //!
-//! No socket option lets TCP share the port, and DNAT would need a conntrack entry for each query. nftables
-//! cannot rewrite the port of a UDP query without a checksum, so such a query is lost.
+//! No socket option lets TCP share the port, and DNAT would need a conntrack entry for each query.
 
 use super::{base_chain, cidr_set, regular_chain, set_literal};
 use crate::desired::{Desired, Services};
@@ -27,12 +26,8 @@ pub fn chains(desired: &Desired, socket_match: &str) -> Vec<Chain> {
     let overlays = desired.networks.iter().map(|network| network.overlay);
     let servers = set_literal(overlays.chain([dns.local]));
 
-    let rewrite = |condition: &str, field: &str, from: u16, to: u16| {
-        PROTOCOLS.map(|protocol| format!("{condition}{protocol} {field} {from} {protocol} {field} set {to}"))
-    };
-
     // The socket is looked up by the packet's port, which is then restored.
-    let mut listening_rules = Vec::from(rewrite("", "dport", PORT, port));
+    let mut listening_rules = rewrite("", "dport", PORT, port);
     listening_rules.push(format!("{socket_match}notrack"));
     listening_rules.extend(rewrite("", "dport", port, PORT));
 
@@ -53,6 +48,17 @@ pub fn chains(desired: &Desired, socket_match: &str) -> Vec<Chain> {
     vec![
         regular_chain(LISTENING_CHAIN, listening_rules),
         base_chain("dns_in", "type filter hook input priority 1000; policy accept;", input_rules),
-        base_chain("dns_out", "type filter hook output priority -350; policy accept;", output_rules.into()),
+        base_chain("dns_out", "type filter hook output priority -350; policy accept;", output_rules),
     ]
+}
+
+/// The rules that change a port field.
+fn rewrite(condition: &str, field: &str, from: u16, to: u16) -> Vec<String> {
+    // A UDP checksum of zero means that there is none. The rules of nft 1.0.6 would adjust it to a wrong one.
+    let without_checksum =
+        format!("{condition}udp {field} {from} udp checksum 0 udp {field} set {to} udp checksum set 0");
+    let others =
+        PROTOCOLS.map(|protocol| format!("{condition}{protocol} {field} {from} {protocol} {field} set {to}"));
+
+    [without_checksum].into_iter().chain(others).collect()
 }

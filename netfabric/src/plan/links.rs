@@ -460,8 +460,8 @@ fn overlay_mtu(desired: &Desired, observed: &Observed, draft: &mut Draft) -> u32
     draft.refuse(
         Subject::Node,
         format!(
-            "no interface has this node's address {}, so the overlay cannot reach its peers; restore the address, or rejoin with \
-             the node's current one",
+            "no interface has this node's address {}, so the overlay cannot reach its peers; restore the address, or choose \
+             another with 'skein node set-address'",
             desired.node.underlay
         ),
     );

@@ -150,6 +150,8 @@ pub struct Transaction {
     pub put_chains: Vec<Chain>,
     /// Chains to delete, which are no longer referenced.
     pub delete_chains: Vec<String>,
+    /// Maps to delete, which are no longer referenced.
+    pub delete_maps: Vec<String>,
     /// Elements to delete, before any is added.
     pub remove: Vec<Element>,
     /// Elements to add.
@@ -173,6 +175,7 @@ impl Transaction {
 
         chain_differences
             .chain(self.delete_chains.iter().map(|name| format!("chain {name} is stale")))
+            .chain(self.delete_maps.iter().map(|name| format!("map {name} is stale")))
             .chain(self.add.iter().map(|element| describe(element, "missing")))
             .chain(self.remove.iter().map(|element| describe(element, "stale")))
             .collect()

@@ -293,7 +293,7 @@ pub struct Traffic {
     /// The virtual address routes only to this node's endpoints.
     pub internal_local: bool,
     /// NodePorts and a held load balancer address route only to this node's endpoints, which see the client's
-    /// address.
+    /// address. Without any, a NodePort routes the clients on this node to all endpoints.
     pub external_local: bool,
     /// The load balancer address, on the nodes' own network.
     pub balancer: Option<Balancer>,

@@ -25,7 +25,7 @@ use crate::kernel::observe::Indexes;
 use crate::kernel::probe::{self, ProbeError};
 use crate::kernel::rtnl::Routing;
 use crate::kernel::socket::Requester;
-use crate::observed::Observed;
+use crate::observed::{HostTraits, Observed};
 use crate::plan::Planner;
 use backoff::Backoff;
 
@@ -170,7 +170,7 @@ struct Worker {
     planner: Planner,
     /// The cache may be outdated, so the kernel must be reread.
     is_stale: bool,
-    has_socket_match: bool,
+    host: HostTraits,
     conditions: Vec<crate::action::Condition>,
     /// External changes to skein's configuration since the last pass.
     external_changes: Vec<String>,
@@ -210,7 +210,7 @@ impl Worker {
             observed: None,
             planner: Planner::default(),
             is_stale: true,
-            has_socket_match,
+            host: HostTraits { has_socket_match, tracks_overlay: false },
             conditions: Vec::new(),
             external_changes: Vec::new(),
             drift_backoff: Backoff::new(MAX_DRIFT_BACKOFF),

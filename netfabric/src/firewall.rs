@@ -5,6 +5,7 @@
 //! interfaces or with skein's name in the comment.
 
 pub(crate) mod iptables;
+pub(crate) mod tracking;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -170,9 +171,13 @@ fn foreign_chain(chain: &Value) -> Option<ForeignChain<'_>> {
 
     let is_relevant =
         matches!(foreign.family, "ip" | "inet" | LEGACY) && matches!(foreign.hook, "forward" | "input");
-    let is_ours = foreign.family == "inet" && [table::TABLE_NAME, drill::TABLE].contains(&foreign.table);
 
-    (is_relevant && !is_ours).then_some(foreign)
+    (is_relevant && !is_our_table(foreign.family, foreign.table)).then_some(foreign)
+}
+
+/// Whether skein owns this nftables table.
+pub fn is_our_table(family: &str, name: &str) -> bool {
+    matches!(family, "inet" | "arp") && [table::TABLE_NAME, drill::TABLE].contains(&name)
 }
 
 fn blocks_our_traffic(chain: &ForeignChain<'_>, items: &[Value], network_count: usize) -> bool {
@@ -226,7 +231,7 @@ fn accepts_pods<'a>(
     })
 }
 
-fn rule_expressions(rule: &Value) -> impl Iterator<Item = &Value> {
+pub fn rule_expressions(rule: &Value) -> impl Iterator<Item = &Value> {
     rule["expr"].as_array().into_iter().flatten()
 }
 

@@ -41,10 +41,12 @@ pub use desired::{
     PrivatePorts, Protocol, Service, ServiceId, ServicePort, Services, StableAddresses, Traffic,
 };
 pub use fabric::{Fabric, FabricConfig, OpenError, ResetError};
-pub use firewall::Hook;
+pub use firewall::{Hook, is_our_table};
 pub use kernel::address_changes::AddressChanges;
-pub use kernel::firewalls::{blocking_legacy_firewall, suspected_firewall, unreadable_tables};
+pub use kernel::firewalls::{
+    TrackingReason, blocking_legacy_firewall, suspected_firewall, unreadable_tables,
+};
 pub use kernel::inside;
-pub use kernel::observe::blocking_firewall;
+pub use kernel::observe::{blocking_firewall, overlay_tracking};
 pub use kernel::wireguard::check_wireguard;
 pub use net::{Ipv4Net, LinkName, Mac, is_our_link};

@@ -59,8 +59,16 @@ pub struct Observed {
     pub bypassed_frontends: BTreeSet<Frontend>,
     /// The blocks of dead nodes whose connections have been dropped.
     pub disconnected_blocks: BTreeSet<Ipv4Net>,
+    pub host: HostTraits,
+}
+
+/// The properties of the host that our rules depend on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HostTraits {
     /// Whether rules can match on a listening socket (the nft_socket module).
     pub has_socket_match: bool,
+    /// Whether another program's rules need VXLAN packets to be tracked.
+    pub tracks_overlay: bool,
 }
 
 /// A host interface that can carry the overlay.
@@ -185,6 +193,8 @@ pub struct Table {
     pub chains: BTreeMap<String, Vec<RuleId>>,
     /// The elements of its sets and maps.
     pub elements: BTreeSet<Element>,
+    /// The maps that only earlier releases use, with their elements.
+    pub retired_maps: BTreeMap<String, BTreeSet<Element>>,
 }
 
 /// Where connections to a service arrive.
@@ -369,6 +379,10 @@ impl Observed {
 
         for name in &transaction.delete_chains {
             table.chains.remove(name);
+        }
+
+        for name in &transaction.delete_maps {
+            table.retired_maps.remove(name);
         }
 
         for element in &transaction.remove {

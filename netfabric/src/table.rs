@@ -21,7 +21,7 @@ pub const VERSION: &str = "version_2";
 pub const VERSION_PREFIX: &str = "version_";
 /// The name prefix of the chains for session affinity.
 pub const STICKY_PREFIX: &str = "sticky_";
-/// The bits that hold the slot in the last field of a slot map's key. The field has the type `mark`, but packet
+/// The bits that hold the slot in the first field of a slot map's key. The field has the type `mark`, but packet
 /// marks are not involved.
 pub const SLOT_MASK: u32 = 0x0fff_0000;
 /// The bit offset of the slot number in that field.
@@ -77,9 +77,9 @@ pub enum Element {
     Hairpin(Ipv4Addr, Ipv4Addr),
     /// `vip_draw`, `port_draw`: the number of endpoints to select from.
     EndpointCount(Frontend, u16),
-    /// `vip_slots`, `port_slots`: the endpoint in a slot.
+    /// `vip_endpoints`, `port_endpoints`: the endpoint in a slot.
     Slot(Frontend, u16, Endpoint),
-    /// `vip_empty`, `port_empty`: a frontend without endpoints.
+    /// `vip_empty`, `port_empty`: a frontend without endpoints. A NodePort may still have some for this node's own clients.
     Empty(Frontend),
     /// `vip_sticky`, `port_sticky`: a frontend with session affinity.
     Sticky(Frontend),
@@ -115,8 +115,8 @@ impl Element {
             Self::Hairpin(..) => "hairpin",
             Self::EndpointCount(Frontend::Vip { .. }, _) => "vip_draw",
             Self::EndpointCount(Frontend::NodePort { .. }, _) => "port_draw",
-            Self::Slot(Frontend::Vip { .. }, ..) => "vip_slots",
-            Self::Slot(Frontend::NodePort { .. }, ..) => "port_slots",
+            Self::Slot(Frontend::Vip { .. }, ..) => "vip_endpoints",
+            Self::Slot(Frontend::NodePort { .. }, ..) => "port_endpoints",
             Self::Empty(Frontend::Vip { .. }) => "vip_empty",
             Self::Empty(Frontend::NodePort { .. }) => "port_empty",
             Self::Sticky(Frontend::Vip { .. }) => "vip_sticky",
@@ -143,7 +143,7 @@ impl Element {
                 frontend_key(*frontend)
             }
             Self::Slot(frontend, slot, _) => {
-                format!("{} . 0x{:08x}", frontend_key(*frontend), u32::from(*slot) << SLOT_SHIFT)
+                format!("0x{:08x} . {}", u32::from(*slot) << SLOT_SHIFT, frontend_key(*frontend))
             }
         }
     }

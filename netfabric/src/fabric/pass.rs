@@ -10,7 +10,7 @@ use crate::desired::{Desired, LocalNode, NodeName};
 use crate::kernel::apply::{Applier, ApplyError, configure_sysctls, keep_half_closed_connections};
 use crate::kernel::observe::{ObserveError, observe};
 use crate::net::Ipv4Net;
-use crate::observed::Observed;
+use crate::observed::{HostTraits, Observed};
 use crate::plan::{Planner, plan, rules};
 use crate::table::{layout, script};
 
@@ -95,6 +95,14 @@ impl Worker {
         self.indexes = observation.indexes;
         self.conditions = observation.conditions;
 
+        // This is never undone: a firewall that is being reloaded has no rules for a moment.
+        if let Some(reason) = observation.tracking_reason
+            && !self.host.tracks_overlay
+        {
+            tracing::info!(%reason, "VXLAN packets are tracked until the agent restarts");
+            self.host.tracks_overlay = true;
+        }
+
         if self.observed.is_none() {
             // An older release may have created these interfaces.
             for link in observation.observed.links.keys() {
@@ -102,7 +110,7 @@ impl Worker {
             }
         }
 
-        Ok(Observed { has_socket_match: self.has_socket_match, ..observation.observed })
+        Ok(Observed { host: self.host, ..observation.observed })
     }
 
     /// What a pass would change or reject, and what other programs block.
@@ -111,8 +119,7 @@ impl Worker {
             Ok(observation) => observation,
             Err(error) => return vec![error.to_string()],
         };
-        let plan =
-            plan(desired, &Observed { has_socket_match: self.has_socket_match, ..observation.observed });
+        let plan = plan(desired, &Observed { host: self.host, ..observation.observed });
 
         let steps = plan.steps.iter().flat_map(|step| {
             step.action.differences().into_iter().map(|difference| (&step.subject, difference))
@@ -235,6 +242,7 @@ pub(super) fn probe_script(has_socket_match: bool) -> String {
         layout::random_slot_chain(1),
         layout::random_slot_chain(2),
     ];
-    let put_chains = [balancing_chains, rules::common_chains(&desired, has_socket_match)].concat();
+    let host = HostTraits { has_socket_match, tracks_overlay: false };
+    let put_chains = [balancing_chains, rules::common_chains(&desired, host)].concat();
     script::render(&Transaction { recreate: true, put_chains, ..Transaction::default() })
 }

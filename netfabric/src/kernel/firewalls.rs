@@ -1,14 +1,41 @@
-//! Reads other programs' firewall rules for `skein doctor`, including those that nft cannot list. All calls
-//! block.
+//! Reads other programs' firewall rules, including those that nft cannot list. All calls block.
 
-use std::process::{Command, Stdio};
+use std::io;
 
 use serde_json::Value;
 
-use super::iptables::filter_tables;
+use super::iptables::{filter_tables, save};
 use super::nft;
+use crate::docker::Iptables;
+use crate::firewall::tracking::Ruleset;
 use crate::firewall::{self, Hook, iptables};
 use crate::table::read;
+
+/// Why the overlay's outer packets must be tracked.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TrackingReason {
+    #[error("chain {0} may depend on their state")]
+    Chain(String),
+    #[error("{0} cannot list all of the host's rules")]
+    Unreadable(&'static str),
+}
+
+/// Checks that no other program needs VXLAN packets to be tracked. `nft_items` is nft's listing of the whole ruleset.
+pub fn check_untracked(nft_items: &[Value], vxlan_port: u16) -> Result<(), TrackingReason> {
+    let mut ruleset = Ruleset::from_nft(nft_items, vxlan_port);
+
+    let legacy = saved_legacy_rules().map_err(|_| TrackingReason::Unreadable("iptables-legacy-save"))?;
+    ruleset.add_iptables(iptables::LEGACY, &legacy);
+
+    let mut parts = nft_items.iter().flat_map(|item| firewall::rule_expressions(&item["rule"]));
+    if parts.any(|part| part.get("xt").is_some())
+        && let Ok(saved) = save(Iptables::Nft)
+    {
+        ruleset.add_iptables("ip", &saved);
+    }
+
+    ruleset.dependent_chain().map(TrackingReason::Chain).map_or(Ok(()), Err)
+}
 
 /// Finds iptables-legacy chains that drop pod traffic, and a command that allows it and opens `ports`.
 pub fn blocking_legacy_firewall(ports: &[(u16, &str)]) -> Option<String> {
@@ -39,12 +66,11 @@ fn nft_rules() -> Vec<Value> {
 }
 
 fn legacy_rules() -> Vec<Value> {
+    iptables::to_nft_items(&saved_legacy_rules().unwrap_or_default())
+}
+
+fn saved_legacy_rules() -> io::Result<String> {
     // Running the program would load its kernel modules.
     let tables = std::fs::read_to_string("/proc/thread-self/net/ip_tables_names").unwrap_or_default();
-    if tables.is_empty() {
-        return Vec::new();
-    }
-
-    let output = Command::new("iptables-legacy-save").stdin(Stdio::null()).output();
-    output.map(|output| iptables::to_nft_items(&String::from_utf8_lossy(&output.stdout))).unwrap_or_default()
+    if tables.is_empty() { Ok(String::new()) } else { save(Iptables::Legacy) }
 }

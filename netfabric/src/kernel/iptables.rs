@@ -49,6 +49,11 @@ fn read_filter_table(variant: Iptables) -> io::Result<FilterTable> {
     Ok(FilterTable::parse(&output))
 }
 
+/// The rules of all tables.
+pub fn save(variant: Iptables) -> io::Result<String> {
+    run(&format!("{}-save", variant.program()), &[], "")
+}
+
 pub fn update(variant: Iptables, update: &ChainUpdate) -> io::Result<()> {
     let program = format!("{}-restore", variant.program());
     run(&program, &["--noflush", "--wait", LOCK_TIMEOUT_S], &update.script())?;

@@ -12,6 +12,7 @@ use std::path::Path;
 use netlink_packet_route::route::RouteType;
 use serde_json::Value;
 
+use super::firewalls::{TrackingReason, check_untracked};
 use super::nft::{self, NftError};
 use super::rtnl::links::{self, LinkInfo};
 use super::rtnl::routes::{self, RouteInfo};
@@ -54,6 +55,8 @@ pub struct Observation {
     pub indexes: Indexes,
     /// Problems caused by other programs, to be reported to the user.
     pub conditions: Vec<Condition>,
+    /// Why other programs need VXLAN packets to be tracked, if they do.
+    pub tracking_reason: Option<TrackingReason>,
 }
 
 /// Reads the kernel's complete network state.
@@ -90,7 +93,10 @@ pub fn observe(
         }
     }
 
-    let mut rules = list_nft_items()?;
+    let ruleset = nft::complete_ruleset();
+    let tracking_reason = tracking_reason(ruleset.as_deref(), desired.vxlan_port);
+
+    let mut rules = ruleset.map_or_else(list_nft_items, Ok)?;
     observed.table = read::parse(&rules);
     observed.filter_tables = iptables::filter_tables(&rules);
     firewall::ignore_dockers_policy(&mut rules, &observed.filter_tables);
@@ -101,7 +107,20 @@ pub fn observe(
         observed,
         indexes,
         conditions: firewall::blocked_condition(&rules, desired).into_iter().collect(),
+        tracking_reason,
     })
+}
+
+/// Why other programs need VXLAN packets to this port to be tracked, if they do. Blocks.
+pub fn overlay_tracking(vxlan_port: u16) -> Option<TrackingReason> {
+    tracking_reason(nft::complete_ruleset().as_deref(), vxlan_port)
+}
+
+fn tracking_reason(ruleset: Option<&[Value]>, vxlan_port: u16) -> Option<TrackingReason> {
+    match ruleset {
+        Some(items) => check_untracked(items, vxlan_port).err(),
+        None => Some(TrackingReason::Unreadable("nft")),
+    }
 }
 
 /// Finds other programs' chains that drop pod traffic, and a command that allows it and opens `ports`.

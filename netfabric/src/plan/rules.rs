@@ -9,10 +9,10 @@ use std::net::IpAddr;
 use super::links::AcceptedPeer;
 use super::pods::AcceptedPod;
 use super::scope::{History, Scope};
-use super::services::{Frontends, Target, assign_slots};
+use super::services::{Frontends, Target, assign_slots, refuses_external_clients};
 use crate::action::Transaction;
 use crate::desired::{Desired, Endpoint, Service};
-use crate::observed::{Flow, Frontend, Observed};
+use crate::observed::{Flow, Frontend, HostTraits, Observed};
 use crate::table::layout::services;
 use crate::table::{Chain, Element, VERSION, draw_chain_name, layout, slot_chain_name};
 
@@ -95,6 +95,10 @@ impl<'a> DesiredTable<'a> {
             *counts.entry(slots.len() as u16).or_default() += 1;
             self.elements.extend(frontend_elements(*frontend, &slots));
 
+            if service.is_some_and(|service| refuses_external_clients(service, *frontend)) {
+                self.elements.insert(Element::Empty(*frontend));
+            }
+
             if let Some((vip, seconds)) =
                 service.and_then(|service| Some((service.vip, service.traffic.affinity_seconds?)))
             {
@@ -126,7 +130,7 @@ impl<'a> DesiredTable<'a> {
             self.chains.extend(chains);
         }
 
-        self.chains.extend(common_chains(desired, self.observed.has_socket_match));
+        self.chains.extend(common_chains(desired, self.observed.host));
     }
 
     /// Adds a chain whose name determines its rules.
@@ -161,6 +165,7 @@ impl<'a> DesiredTable<'a> {
             self.chains.iter().map(|chain| &chain.name).chain(&self.installed_chains).collect();
         let delete_chains =
             self.scope.chains(table).into_iter().filter(|name| !names.contains(name)).collect();
+        let delete_maps = table.retired_maps.keys().cloned().collect();
 
         let add: Vec<Element> = self.elements.difference(&self.present_elements).cloned().collect();
         let slots: BTreeSet<(Frontend, u16)> = self.elements.iter().filter_map(slot_key).collect();
@@ -173,7 +178,7 @@ impl<'a> DesiredTable<'a> {
 
         Changes {
             update: Transaction { put_chains, remove, add, ..Transaction::default() },
-            cleanup: Transaction { remove: surplus, delete_chains, ..Transaction::default() },
+            cleanup: Transaction { remove: surplus, delete_chains, delete_maps, ..Transaction::default() },
         }
     }
 
@@ -216,10 +221,10 @@ fn service_networks(desired: &Desired, services: &[&Service]) -> Vec<Element> {
 }
 
 /// The chains that depend neither on endpoints nor on policies.
-pub fn common_chains(desired: &Desired, has_socket_match: bool) -> Vec<Chain> {
+pub fn common_chains(desired: &Desired, host: HostTraits) -> Vec<Chain> {
     [services::dns_fallback_chain(desired), services::source_ranges_chain(desired)]
         .into_iter()
-        .chain(layout::chains(desired, has_socket_match))
+        .chain(layout::chains(desired, host))
         .collect()
 }
 

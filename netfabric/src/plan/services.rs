@@ -128,7 +128,9 @@ pub fn pod_frontends(pod: &AcceptedPod<'_>) -> impl Iterator<Item = (Frontend, B
 fn is_installed(observed: &Observed, frontend: Frontend, endpoints: &BTreeSet<Endpoint>) -> bool {
     let Some(table) = &observed.table else { return false };
     let mut slots = (0..).zip(endpoints).map(|(slot, end)| Element::Slot(frontend, slot, *end));
-    slots.all(|element| table.elements.contains(&element))
+    slots.all(|element| {
+        table.elements.contains(&element) || table.retired_maps.values().any(|map| map.contains(&element))
+    })
 }
 
 pub fn service_frontends(service: &Service) -> impl Iterator<Item = (Frontend, BTreeSet<Endpoint>)> {
@@ -136,9 +138,11 @@ pub fn service_frontends(service: &Service) -> impl Iterator<Item = (Frontend, B
     service.ports.iter().flat_map(move |service_port| {
         let protocol = service_port.protocol;
         let frontend_at = |address| Frontend::Vip { address, protocol, port: service_port.port };
-        let node_port = service_port
-            .node_port
-            .map(|port| (Frontend::NodePort { protocol, port }, traffic.external_local));
+
+        // Without a local endpoint, a NodePort still serves this node and its pods.
+        let is_node_port_local = traffic.external_local && !service_port.local.is_empty();
+        let node_port =
+            service_port.node_port.map(|port| (Frontend::NodePort { protocol, port }, is_node_port_local));
 
         // If this node does not hold the address, all of its clients are local.
         let balancer = traffic
@@ -160,6 +164,14 @@ pub fn service_frontends(service: &Service) -> impl Iterator<Item = (Frontend, B
             )
         })
     })
+}
+
+/// Whether the frontend is a NodePort with the policy `Local` and without a local endpoint.
+pub fn refuses_external_clients(service: &Service, frontend: Frontend) -> bool {
+    let Frontend::NodePort { protocol, port: number } = frontend else { return false };
+    let port = service.ports.iter().find(|port| port.protocol == protocol && port.node_port == Some(number));
+
+    service.traffic.external_local && port.is_some_and(|port| port.local.is_empty())
 }
 
 /// The frontends that lead to a registry at the port in its name.

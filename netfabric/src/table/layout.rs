@@ -1,6 +1,9 @@
 //! The table's fixed chains, which every packet on the node traverses. They depend only on the networks, the
 //! Service range and the DNS address. Pods, peers and Services are in sets and maps, or in the chains of
 //! `services`. A function that returns rules is named after the chain that holds them.
+//!
+//! Administrators save these rules with their own, so nft must be able to load its listing of each. Add a new feature to
+//! `tests/kernel/saved_rules.rs`.
 
 mod dns_port;
 mod forgery;
@@ -16,7 +19,9 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use super::{Chain, SLOT_SHIFT, draw_chain_name, home_chain_name, slot_chain_name};
 use crate::desired::{Desired, Network, NodeName};
+use crate::encryption::TUNNEL_RANGE;
 use crate::net::{Ipv4Net, LinkName};
+use crate::observed::HostTraits;
 
 /// The Kubernetes NodePort range, which no other program's rules translate.
 const NODE_PORTS: &str = "30000-32767";
@@ -28,10 +33,8 @@ pub const SETS: &[&str] = &[
     "set pod_sources { type ifname . ipv4_addr; }",
     "map hairpin { type ipv4_addr . ipv4_addr : ipv4_addr; }",
     "map vip_draw { type ipv4_addr . inet_proto . inet_service : verdict; }",
-    "map vip_slots { type ipv4_addr . inet_proto . inet_service . mark : ipv4_addr . inet_service; }",
     "set vip_empty { type ipv4_addr . inet_proto . inet_service; }",
     "map port_draw { type inet_proto . inet_service : verdict; }",
-    "map port_slots { type inet_proto . inet_service . mark : ipv4_addr . inet_service; }",
     "set port_empty { type inet_proto . inet_service; }",
     "map vip_sticky { type ipv4_addr . inet_proto . inet_service : verdict; }",
     "map port_sticky { type inet_proto . inet_service : verdict; }",
@@ -51,16 +54,18 @@ pub const ADDED_SETS: &[&str] = &[
     "counter unpublished { }",
     "counter clear_text { }",
     "counter exposed { }",
+    "map vip_endpoints { type mark . ipv4_addr . inet_proto . inet_service : ipv4_addr . inet_service; }",
+    "map port_endpoints { type mark . inet_proto . inet_service : ipv4_addr . inet_service; }",
 ];
 
 /// How long after its last heartbeat the local DNS server still gets queries.
 const DNS_ALIVE_MS: u128 = 3 * crate::dns::HEARTBEAT.as_millis();
 
 /// All chains that do not depend on numbers of endpoints. Chains come after those that they jump to.
-pub fn chains(desired: &Desired, has_socket_match: bool) -> Vec<Chain> {
+pub fn chains(desired: &Desired, host: HostTraits) -> Vec<Chain> {
     let local_dns = desired.dns.map(|dns| dns.local);
     // Matches where a socket listens.
-    let socket_match = if has_socket_match { "socket transparent 0 " } else { "" };
+    let socket_match = if host.has_socket_match { "socket transparent 0 " } else { "" };
 
     // Without a fallback node, ignore the heartbeat: a slow DNS server is better than none.
     let has_fallback = desired.peers.iter().any(|peer| peer.serves_dns);
@@ -78,7 +83,12 @@ pub fn chains(desired: &Desired, has_socket_match: bool) -> Vec<Chain> {
         base_chain(
             "guard",
             "type filter hook prerouting priority raw; policy accept;",
-            [guard(desired), untracked_dns_rules(local_dns, &local_server_verdict)].concat(),
+            [
+                guard(desired),
+                untracked_overlay_rules(desired, host, "saddr", "daddr"),
+                untracked_dns_rules(local_dns, &local_server_verdict),
+            ]
+            .concat(),
         ),
         base_chain(
             "enter",
@@ -88,8 +98,12 @@ pub fn chains(desired: &Desired, has_socket_match: bool) -> Vec<Chain> {
         base_chain(
             "guard_out",
             "type filter hook output priority raw; policy accept;",
-            [heartbeat(desired), untracked_dns_rules(local_dns, &format!("{heartbeat_match}notrack"))]
-                .concat(),
+            [
+                heartbeat(desired),
+                untracked_overlay_rules(desired, host, "daddr", "saddr"),
+                untracked_dns_rules(local_dns, &format!("{heartbeat_match}notrack")),
+            ]
+            .concat(),
         ),
         base_chain(
             "translate",
@@ -217,11 +231,12 @@ pub fn slot_translation_chain(slot: u16) -> Chain {
 
 fn slot_translations(slot: u16) -> Vec<String> {
     // A key cannot hold a constant, but a masked field can be one. The packet's mark is neither used nor changed.
-    let key = format!("meta l4proto . th dport . (meta mark & 0x0 | {:#x})", u32::from(slot) << SLOT_SHIFT);
+    // nft lists it without the parentheses, and can then parse it only as the first field.
+    let slot = format!("(meta mark & 0x0 | {:#x})", u32::from(slot) << SLOT_SHIFT);
 
     vec![
-        format!("dnat ip to ip daddr . {key} map @vip_slots"),
-        format!("ip daddr @node_addresses dnat ip to {key} map @port_slots"),
+        format!("dnat ip to {slot} . ip daddr . meta l4proto . th dport map @vip_endpoints"),
+        format!("ip daddr @node_addresses dnat ip to {slot} . meta l4proto . th dport map @port_endpoints"),
     ]
 }
 
@@ -256,6 +271,8 @@ fn services(desired: &Desired) -> Vec<String> {
         "ip daddr @balanced jump ranges",
         "ip daddr . meta l4proto . th dport vmap @vip_sticky",
         "ip daddr . meta l4proto . th dport vmap @vip_draw",
+        // `arrive` then refuses the connection. The node's own packets have no input interface, and do not match.
+        r#"meta iiftype != loopback iifname != "skp*" ip daddr @node_addresses meta l4proto . th dport @port_empty accept"#,
         "ip daddr @node_addresses meta l4proto . th dport vmap @port_sticky",
         "ip daddr @node_addresses meta l4proto . th dport vmap @port_draw",
     ];
@@ -352,6 +369,27 @@ fn from_overlay(desired: &Desired, network: &Network) -> Chain {
         "ip daddr 127.0.0.0/8 counter name spoofed drop".into(),
     ];
     regular_chain(&format!("from_{}", LinkName::of_overlay(network.id.0)), rules.into())
+}
+
+/// Exempts the outer packets of the overlay from tracking, in the direction that the two address fields give.
+fn untracked_overlay_rules(
+    desired: &Desired,
+    host: HostTraits,
+    peer_field: &str,
+    own_field: &str,
+) -> Vec<String> {
+    let Some(address) = own_address(desired) else { return Vec::new() };
+    if host.tracks_overlay {
+        return Vec::new();
+    }
+
+    let port = desired.vxlan_port;
+    let mut rules = vec![format!("udp dport {port} ip {own_field} {address} ip {peer_field} @peers notrack")];
+    if !desired.encryption.tunnels.is_empty() {
+        rules.push(format!("udp dport {port} ip daddr {TUNNEL_RANGE} notrack"));
+    }
+
+    rules
 }
 
 /// Queries to the local DNS address are not tracked. While the server is down they are, and so go to a fallback server.

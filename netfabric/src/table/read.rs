@@ -13,6 +13,8 @@ use crate::observed::{Frontend, Table};
 
 /// The marker for table content that cannot be parsed.
 const UNREADABLE: &str = "unreadable";
+/// The slot maps of 0.3.0 and earlier, whose keys end with the slot.
+const RETIRED_MAPS: [&str; 2] = ["vip_slots", "port_slots"];
 
 /// The items of an nft JSON listing, or `None` if the text is not one.
 pub fn items(json: &str) -> Option<Vec<Value>> {
@@ -71,7 +73,13 @@ fn read_elements(table: &mut Table, body: &Value) {
     if matches!(set, "clients" | "dns_alive") {
         return;
     }
-    let Some(elements) = body.get("elem").and_then(Value::as_array) else { return };
+
+    let elements = body["elem"].as_array().into_iter().flatten();
+    if RETIRED_MAPS.contains(&set) {
+        let slots = elements.filter_map(|element| read_element(set, element));
+        table.retired_maps.insert(set.to_owned(), slots.collect());
+        return;
+    }
 
     for element in elements {
         match read_element(set, element) {
@@ -108,7 +116,11 @@ fn read_element(set: &str, element: &Value) -> Option<Element> {
             let home = value?["goto"]["target"].as_str()?.strip_prefix("home_")?;
             Element::ServiceNetwork(address(parts.first()?)?, home.parse().ok().map(NetworkId))
         }
-        "vip_slots" | "port_slots" => {
+        "vip_endpoints" | "port_endpoints" => {
+            let (mark, frontend_parts) = parts.split_first()?;
+            Element::Slot(frontend(frontend_parts)?, slot(mark)?, endpoint(value?)?)
+        }
+        _ if RETIRED_MAPS.contains(&set) => {
             let (mark, frontend_parts) = parts.split_last()?;
             Element::Slot(frontend(frontend_parts)?, slot(mark)?, endpoint(value?)?)
         }

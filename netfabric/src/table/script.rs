@@ -36,6 +36,10 @@ pub fn render(transaction: &Transaction) -> String {
         commands.push(format!("delete chain inet {TABLE_NAME} {name}"));
     }
 
+    for name in &transaction.delete_maps {
+        commands.push(format!("delete map inet {TABLE_NAME} {name}"));
+    }
+
     commands.join("; ")
 }
 
@@ -106,9 +110,9 @@ mod tests {
 
         assert_eq!(
             render(&transaction),
-            "delete element inet skein vip_empty { 10.43.0.1 . tcp . 80 }; add element inet skein vip_slots { \
-             10.43.0.1 . tcp . 80 . 0x00000000 : 10.42.1.2 . 8080, \
-             10.43.0.1 . tcp . 80 . 0x00010000 : 10.42.1.2 . 8080 }"
+            "delete element inet skein vip_empty { 10.43.0.1 . tcp . 80 }; add element inet skein vip_endpoints { \
+             0x00000000 . 10.43.0.1 . tcp . 80 : 10.42.1.2 . 8080, \
+             0x00010000 . 10.43.0.1 . tcp . 80 : 10.42.1.2 . 8080 }"
         );
     }
 }

@@ -18,7 +18,9 @@ mod pods;
 mod private_ports;
 mod raw_sockets;
 mod recovery;
+mod saved_rules;
 mod services;
 #[path = "../../../testbed/src/slowdown.rs"]
 mod slowdown;
+mod tracking;
 mod vpn;

@@ -67,7 +67,7 @@ async fn external_damage_is_repaired() {
         "nft delete table inet skein",
         "nft flush chain inet skein source",
         "nft add rule inet skein pass drop",
-        "nft flush map inet skein vip_slots",
+        "nft flush map inet skein vip_endpoints",
         "nft delete element inet skein peers { 192.168.77.2 }",
         "ip link del skx0",
         "ip link set skx0 down",

@@ -236,8 +236,8 @@ async fn connection_that_races_with_a_change_reaches_the_first_endpoint() {
 
     // What a packet can see while a transaction commits: a deleted slot, and new chains without their rules.
     let deleted_slot = format!(
-        "delete element inet skein vip_slots {{ {VIP} . tcp . 80 . 0x10000 }}; \
-         delete element inet skein port_slots {{ tcp . 30080 . 0x10000 }}"
+        "delete element inet skein vip_endpoints {{ 0x10000 . {VIP} . tcp . 80 }}; \
+         delete element inet skein port_endpoints {{ 0x10000 . tcp . 30080 }}"
     );
     for change in [&deleted_slot, "flush chain inet skein slot_1", "flush chain inet skein draw_2"] {
         node.netns.sh(&format!("nft '{change}'"));
@@ -367,4 +367,33 @@ async fn two_services_with_one_address_do_not_mix() {
     assert_eq!(report.failures.len(), 4, "two protocols, address and node port each: {report:?}");
     assert!(report.failures[0].reason.to_string().contains("already belongs to default/web"), "{report:?}");
     assert!(world.nodes[0].netns.tcp_greeting(&vip()).unwrap().starts_with("n1-10"));
+}
+
+#[tokio::test]
+async fn local_node_port_without_an_endpoint_serves_only_its_own_node() {
+    let mut world = World::running(2, 1).await;
+    let remote = world.nodes[1].pods[0].clone();
+    let node_port = format!("{}:30080", world.nodes[0].underlay());
+    world.set_web_endpoints(&[remote.address]);
+    world.services[0].traffic.external_local = true;
+
+    for affinity_seconds in [None, Some(60)] {
+        world.services[0].traffic.affinity_seconds = affinity_seconds;
+        world.reconcile_all().await;
+
+        for client in [&world.nodes[0].netns, &world.nodes[0].pods[0].netns] {
+            assert!(client.tcp_greeting(&node_port).unwrap().starts_with(&remote.uid));
+            assert!(client.udp_greeting(&node_port).unwrap().starts_with(&remote.uid));
+        }
+
+        for result in [world.outside.tcp_greeting(&node_port), world.outside.udp_greeting(&node_port)] {
+            assert_eq!(result.unwrap_err().kind(), std::io::ErrorKind::ConnectionRefused);
+        }
+        assert!(world.full_pass(0).await.is_quiet());
+    }
+
+    let local = world.nodes[0].pods[0].clone();
+    world.services[0].ports[0].local.push(netfabric::Endpoint { address: local.address, port: 8080 });
+    world.pass(0).await;
+    assert_eq!(world.outside.tcp_greeting(&node_port).unwrap(), format!("{} 192.168.77.254", local.uid));
 }

@@ -153,7 +153,7 @@ fn endpoint_milestones(
     victim: &Victim<'_>,
     host: &str,
 ) -> Result<Vec<Milestone>, DemoError> {
-    let table = cluster.ok(host, &["nft", "list", "map", "inet", "skein", "port_slots"])?;
+    let table = cluster.ok(host, &["nft", "list", "map", "inet", "skein", "port_endpoints"])?;
     let addresses: BTreeSet<&str> = table.split(|c: char| !c.is_ascii_digit() && c != '.').collect();
     let are_removed = !victim.pod_milestones.iter().any(|pod| addresses.contains(pod.address.as_str()));
     Ok(if are_removed { vec![Milestone::EndpointsRemoved] } else { Vec::new() })

@@ -38,7 +38,12 @@ pub fn session_affinity_and_local_traffic_policy(world: &World) {
     let port = world.get(0, "service", "led")["spec"]["ports"][0]["nodePort"].clone();
     for (host, local_pod) in ["led-1", "led-2", "nobody"].into_iter().enumerate() {
         world.until("the node's local pod responds", || responders(world, host, &vip) == [local_pod]);
-        assert_eq!(responders(world, host, &format!("127.0.0.1:{port}")), [local_pod]);
+
+        // A node without an endpoint serves only its own clients.
+        let expected = if host < 2 { vec![local_pod] } else { vec!["led-1", "led-2"] };
+        assert_eq!(responders(world, host, &format!("127.0.0.1:{port}")), expected);
+        assert_eq!(responders(world, host, &format!("{}:{port}", world.host(host).address())), expected);
+
         let response = from_outside(world, &format!("{}:{port}", world.host(host).address()));
         assert_eq!(
             response,

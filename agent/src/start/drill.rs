@@ -14,7 +14,7 @@ use agent_pods::pods::processes;
 use api::skein_v1::DrillKind;
 use netfabric::drill::StopToken;
 use tokio::net::UdpSocket;
-use tracing::{error, info, warn};
+use tracing::{debug, error, info, warn};
 
 use super::{reset, wiring};
 
@@ -50,6 +50,11 @@ pub(super) async fn wait_for_end(config: &Config) {
 
     if let Err(error) = local::end(&config.run) {
         warn!(%error, "cannot remove the rules of a drill");
+    }
+
+    // Rules that were saved during a drill return at boot, without its record.
+    if let Err(error) = netfabric::drill::remove() {
+        debug!(%error, "cannot remove saved rules of a drill");
     }
 }
 

@@ -12,11 +12,11 @@ use agent_cluster::config::Config;
 use agent_disks::disks;
 use agent_objects::objects::guards::list_shared;
 use api::typed::{PersistentVolume, Pod};
-use netfabric::{Fabric, FabricConfig};
+use netfabric::{Fabric, FabricConfig, TrackingReason};
 use nix::sys::statfs::{NFS_SUPER_MAGIC, OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, statfs};
 use runtime::CgroupVersion;
 
-use super::Finding;
+use super::{Finding, saved_rules, selinux};
 
 /// The OCI runtime calls mount_setattr(2).
 const OLDEST_KERNEL: [u32; 2] = [5, 12];
@@ -51,6 +51,8 @@ pub async fn examine(config: &Config, overlay_ports: &[u16]) -> Vec<Finding> {
     findings.extend(results.map(|(topic, result)| Finding::of(topic, result)));
     findings.push(firewall(config, overlay_ports).await);
     findings.extend(unreadable_tables().await);
+    findings.extend(blocking(|| saved_rules::examine(Path::new("/etc"))).await.unwrap_or_default());
+    findings.extend(selinux::examine());
     findings
 }
 
@@ -65,6 +67,22 @@ async fn unreadable_tables() -> Option<Finding> {
         "not checked: nft cannot list table {}, which a newer nft may have created; upgrade the nftables package",
         tables.join(", ")
     );
+    Some(Finding::note("firewall", text))
+}
+
+/// A note if the host's rules keep VXLAN packets from being untracked.
+pub(super) async fn overlay_tracking(vxlan_port: u16) -> Option<Finding> {
+    let reason = blocking(move || netfabric::overlay_tracking(vxlan_port)).await.ok()??;
+    let remedy = match reason {
+        TrackingReason::Chain(_) => {
+            format!("accept {vxlan_port}/udp in any state at the start of that chain")
+        }
+        TrackingReason::Unreadable(program) => format!("install or upgrade {program}"),
+    };
+    let text = format!(
+        "VXLAN packets are tracked, because {reason}. To save two conntrack entries for each connection between nodes, {remedy}, and restart the agent"
+    );
+
     Some(Finding::note("firewall", text))
 }
 

@@ -72,6 +72,16 @@ fn faults_are_reported_with_a_fixing_command() {
         "port 80/tcp of host1 is closed\n"
     );
 
+    // So are a rule that needs VXLAN to be tracked, and a saved copy of skein's table.
+    set_firewall_rule(0, "udp dport 4789 ct state != new drop");
+    sh(world, 0, "nft list ruleset >/etc/nftables.conf && unshare --net nft -f /etc/nftables.conf");
+    world.until("VXLAN is tracked", || !sh(world, 0, "nft list chain inet skein guard").contains("4789"));
+    assert_eq!(faults(""), "");
+    assert_contains(
+        &sh(world, 1, "cat /srv/said"),
+        &["tracked, because chain inet filter input", "/etc/nftables.conf has a copy of skein's table"],
+    );
+
     for (rule, expected) in [
         ("udp dport 4789 drop", "4789/udp is closed to or from host1"),
         ("udp length > 1470 drop", "mtu 1490'"),
@@ -132,7 +142,7 @@ fn wait_until_nothing_is_left(world: &World) {
     for host in 0..2 {
         world.until("the test pods are gone", || {
             let rules =
-                sh(world, host, "nft list set inet skein pod_sources; nft list map inet skein vip_slots");
+                sh(world, host, "nft list set inet skein pod_sources; nft list map inet skein vip_endpoints");
             !has_pod_interfaces(world, host) && !rules.contains("skp") && !rules.contains(".255 . 7")
         });
     }

@@ -77,7 +77,7 @@ lint: ## Check formatting, clippy, licenses, banned crates, advisories, rustdoc,
 	@scripts/setup.sh lint
 	@scripts/lint.sh
 
-package: ## Build a .deb, a tarball, install.sh and checksums in target/dist (ARCH=arm64 cross-compiles into target/dist/arm64; SKEIN_BIN=FILE packages that binary)
+package: ## Build a .deb, an .rpm, a tarball, install.sh and checksums in target/dist (ARCH=arm64 cross-compiles into target/dist/arm64; SKEIN_BIN=FILE packages that binary)
 	@scripts/setup.sh package $(ARCH)
 	@scripts/package.sh
 
@@ -148,7 +148,7 @@ leaks: ## Create and delete pods, with and without an agent, and check for leake
 	@$(SETUP_TESTS)
 	@SKEIN_TEST_PODS=$(PODS) scripts/test.sh -E 'test(many_pods)' --success-output immediate
 
-vm: ## Test packaging, shutdown, power loss, other software on the host, and the demo and tests on cgroup v2, in QEMU VMs (needs root; ARGS: upgrade upgrade-data upgrade-features takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs encryption debian13 arm64 minimal host volumes docker kubelet cgroup2 cgroup2-kernel)
+vm: ## Test packaging, shutdown, power loss, other software on the host, and the demo and tests on cgroup v2, in QEMU VMs (needs root; ARGS: upgrade upgrade-data upgrade-features takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs encryption debian13 selinux arm64 minimal host volumes docker kubelet cgroup2 cgroup2-kernel)
 	@$(SETUP_CLUSTER) vm package $(if $(filter docker cgroup2%,$(or $(ARGS),cgroup2)),test) $(if $(filter upgrade-features,$(or $(ARGS),upgrade-features)),vm-replicated)
 	@ARCH= scripts/package.sh
 	$(if $(filter arm64,$(or $(ARGS),arm64)),@scripts/setup.sh vm-arm64 arm64 && ARCH=arm64 SKEIN_BIN= scripts/package.sh)

@@ -11,7 +11,7 @@ PATIENCE=${PATIENCE:-$((3 * ${SKEIN_TEST_SLOWDOWN:-1}))}
 cd "$(dirname "$0")/../.."
 # The first five, and nfs and all after it, have machines of their own. Each of the others goes on with what those before have left; host2 is a stranger afterwards.
 # A new check also belongs in one of the vm stages of .ci/stages.sh.
-checks=(upgrade upgrade-data upgrade-features takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs encryption debian13 arm64 minimal host volumes docker kubelet cgroup2 cgroup2-kernel)
+checks=(upgrade upgrade-data upgrade-features takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs encryption debian13 selinux arm64 minimal host volumes docker kubelet cgroup2 cgroup2-kernel)
 for check in "$@"; do
     [[ " ${checks[*]} " = *" $check "* ]] || { echo "vm: there is no check '$check', only: ${checks[*]}" >&2; exit 2; }
 done
@@ -29,6 +29,7 @@ work=$(mktemp -d /var/tmp/skein-vm.XXXXXX)
 . testbed/vm/host.sh
 . testbed/vm/volumes.sh
 . testbed/vm/workstation.sh
+. testbed/vm/selinux.sh
 . testbed/vm/docker.sh
 . testbed/vm/kubelet.sh
 . testbed/vm/cgroup2.sh
@@ -380,7 +381,7 @@ check_reset() {
 
 busybox_image amd64 "$work/busybox.tar"
 for check in "${checks[@]}"; do
-    if [[ $check =~ nfs|encryption|debian13|arm64|minimal|host|volumes|docker|kubelet|cgroup2 ]]; then
+    if [[ $check =~ nfs|encryption|debian13|selinux|arm64|minimal|host|volumes|docker|kubelet|cgroup2 ]]; then
         has_cluster=
     elif [[ $check =~ upgrade|takeover|removal ]]; then
         forget_all

@@ -8,6 +8,7 @@ pub(crate) mod catalog;
 pub mod collection_health;
 pub mod copies;
 mod incoming;
+pub mod logins;
 pub mod manifests;
 pub(crate) mod origin;
 pub mod platforms;
@@ -217,6 +218,7 @@ pub struct Images {
     /// One fetch per blob at a time. Waiters then find the blob in the store.
     fetch_locks: parking_lot::Mutex<BTreeMap<Digest, Arc<tokio::sync::Mutex<()>>>>,
     pulls: pulls::Pulls,
+    pub logins: logins::Logins,
     pub(crate) incoming: incoming::IncomingBlobs,
     pub catalog: catalog::Catalog,
     pub digest_cache: images::build::DigestCache,
@@ -236,6 +238,7 @@ impl Images {
             store,
             fetch_locks: Default::default(),
             pulls: pulls::Pulls::default(),
+            logins: Default::default(),
             catalog,
             digest_cache: Default::default(),
             incoming: Default::default(),

@@ -8,6 +8,7 @@ use crate::build::{Draft, StagePlan};
 use crate::distribution::Document;
 use crate::layer::{MAX_ENTRIES, decompress, unpack_at_most};
 use crate::manifest::{Index, Manifest, OCI_MANIFEST};
+use crate::registry::logins::{Account, Login};
 use crate::store::archive::ArchiveError;
 use crate::{Digest, ImageConfig, ImageStore};
 
@@ -23,7 +24,25 @@ pub const TARGETS: &[Target] = &[
     ("image-layer", layers, check_layer),
     ("user-archive", user_archive::seeds, user_archive::check),
     ("dockerfile", dockerfiles, check_dockerfile),
+    ("registry-login", logins, check_login),
 ];
+
+fn logins() -> Vec<Vec<u8>> {
+    let texts = [
+        "registry = 'r.test:5000/team'\nnamespaces = ['a', 'b']\nusername = 'u'\npassword = 'p'",
+        "registry = 'docker.io'\nnamespaces = ['*']\nhelper = 'pass'",
+        r#"{"ServerURL": "r.test", "Username": "u", "Secret": "s"}"#,
+    ];
+    texts.map(Vec::from).into()
+}
+
+/// A login's file, or the output of its helper.
+fn check_login(bytes: &[u8]) -> Result<bool, String> {
+    match Login::parse(&String::from_utf8_lossy(bytes)) {
+        Ok(login) if login.server.contains(['*', '/', '@']) => Err("the server is not a single host".into()),
+        login => Ok(login.is_ok() || Account::from_helper_output(bytes).is_some()),
+    }
+}
 
 fn dockerfiles() -> Vec<Vec<u8>> {
     let texts = [

@@ -6,6 +6,7 @@ mod credentials;
 mod failure;
 mod hosts;
 mod http;
+pub mod logins;
 mod push;
 mod redirects;
 mod retry_after;
@@ -30,7 +31,7 @@ use tokio::sync::mpsc;
 use crate::manifest::{self, Index};
 use crate::{Digest, Manifest, ManifestError, platform};
 pub use credentials::Credential;
-pub use hosts::{HostsConfigError, mirrors};
+pub use hosts::{HostsConfigError, LoginTarget, login_targets, mirrors};
 use hosts::{RegistryHost, load_hosts};
 pub use push::{Blob, PushOutcome};
 
@@ -126,6 +127,15 @@ impl RegistryError {
     /// Whether the image does not exist. Registries give the same response for one that the user may not see.
     pub fn is_missing(&self) -> bool {
         matches!(self.last_error(), Self::NotFound { .. }) || self.is_denial()
+    }
+
+    /// Whether the registry or one of its mirrors refused access.
+    pub fn includes_denial(&self) -> bool {
+        match self {
+            Self::Mirrored { mirror, last_error } => mirror.includes_denial() || last_error.includes_denial(),
+            Self::Blocked { .. } => true,
+            error => error.is_denial(),
+        }
     }
 
     /// The registry's `Retry-After` delay, if any.
@@ -241,7 +251,9 @@ impl Registry {
             let authority = if host.is_mirror { host.authority() } else { &name };
             let credentials = credentials
                 .iter()
-                .filter(|credential| credential.applies_to(authority, &path))
+                .filter(|credential| {
+                    credential.is_for_server(&host.base) || credential.applies_to(authority, &path)
+                })
                 .cloned()
                 .collect();
             servers.push(Server {

@@ -5,6 +5,7 @@ pub mod builds;
 pub mod commands;
 pub mod distribution;
 pub mod loading;
+pub mod node_logins;
 pub mod pulls;
 pub mod pushes;
 pub mod registry;

@@ -1,4 +1,4 @@
-//! Keeps the cluster's copy of an image that was pulled with a pull secret from the pods of other tenants.
+//! Keeps the cluster's copy of an image that was pulled with credentials from the pods of other tenants.
 //!
 //! The image's record lists the namespaces that the registry has served it to. A namespace that enforces no Pod
 //! Security level is not checked, because its pods could read the image from the node's disk.
@@ -11,8 +11,9 @@ use agent_objects::objects::image_records::{PULLED_BY, is_open_to};
 use agent_objects::objects::{Target, WriteOptions};
 use api::Object;
 use api::pod_security::Level;
+use api::reference::Reference;
 use api::typed::Image;
-use images::registry::{CONFIG_DIRECTORY, Credential, Registry};
+use images::registry::{CONFIG_DIRECTORY, Credential, Registry, RegistryError};
 use raft_store::View;
 use tracing::debug;
 
@@ -25,6 +26,21 @@ pub fn needs_proof(view: &View, image: &Object, namespace: &str) -> bool {
     !is_open_to(image, namespace) && policy(view, namespace).enforce.level >= Level::Baseline
 }
 
+#[derive(Debug, thiserror::Error)]
+enum ProofError {
+    #[error(transparent)]
+    Registry(#[from] RegistryError),
+    #[error("the registry did not respond")]
+    Timeout,
+}
+
+async fn request_manifest(image: &Reference, credentials: &[Credential]) -> Result<(), ProofError> {
+    let registry = Registry::new(image, Path::new(CONFIG_DIRECTORY), credentials)?;
+    tokio::time::timeout(TIMEOUT, registry.digest()).await.map_err(|_| ProofError::Timeout)??;
+
+    Ok(())
+}
+
 impl Images {
     /// Asks the image's registry for it with these credentials, and records the namespace if that succeeds.
     pub async fn prove_access(
@@ -33,19 +49,41 @@ impl Images {
         namespace: &str,
         credentials: &[Credential],
     ) -> Result<(), String> {
+        self.prove(image, namespace, credentials, &[]).await
+    }
+
+    /// The same for a pod, which may also use this node's logins.
+    pub async fn prove_pod_access(
+        &self,
+        image: &Object,
+        namespace: &str,
+        credentials: &[Credential],
+    ) -> Result<(), String> {
+        self.prove(image, namespace, credentials, &[namespace]).await
+    }
+
+    async fn prove(
+        &self,
+        image: &Object,
+        namespace: &str,
+        credentials: &[Credential],
+        login_namespaces: &[&str],
+    ) -> Result<(), String> {
         let spec = Image::of(image).spec();
         let name = parse_name(spec.reference()).map_err(|error| error.to_string())?;
 
         let digest = if spec.index().is_empty() { spec.digest() } else { spec.index() };
         let digest_reference = parse_name(&format!("{}/{}@{digest}", name.registry(), name.path()));
         let digest_reference = digest_reference.map_err(|error| error.to_string())?;
-        let request = async {
-            Registry::new(&digest_reference, Path::new(CONFIG_DIRECTORY), credentials)?.digest().await
-        };
-        let response = tokio::time::timeout(TIMEOUT, request).await;
-        response
-            .map_err(|_| "the registry did not respond".to_string())?
-            .map_err(|error| error.to_string())?;
+
+        let mut logins = self.logins.select(&name, login_namespaces).await;
+        let mut result = request_manifest(&digest_reference, &logins.after(credentials)).await;
+        if let Err(ProofError::Registry(error)) = &result
+            && logins.renew(error).await
+        {
+            result = request_manifest(&digest_reference, &logins.after(credentials)).await;
+        }
+        result.map_err(|error| logins.explain(error.to_string(), self.cluster.name()))?;
 
         let add_namespace = |current: &Object| {
             let mut current = current.clone();

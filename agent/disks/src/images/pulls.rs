@@ -12,7 +12,7 @@ use agent_cluster::cluster::Cluster;
 use agent_cluster::mesh::wire::{Request, Response};
 use agent_objects::objects::image_records::PULLED_BY;
 use api::Object;
-use api::reference::OWN_REGISTRY;
+use api::reference::{OWN_REGISTRY, Reference};
 use api::typed::Image;
 use control::features;
 use futures_util::{TryStreamExt, stream};
@@ -47,16 +47,36 @@ pub struct PullRequest {
     /// A user requested the pull, and may just have fixed what made the registry unreachable.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub typed: bool,
-    /// The namespace whose pull secrets the credentials are from.
+    /// The namespace whose pull secrets or node logins are used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
+    /// The pod's node has a login for this image and namespace. The node that pulls adds its own logins to `keys`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub node_logins: bool,
 }
 
 impl PullRequest {
+    /// The namespace whose node logins may be used.
+    fn login_namespace(&self) -> Option<&str> {
+        if self.node_logins { self.namespace.as_deref() } else { None }
+    }
+
     /// Identifies the pull on all nodes.
     fn key(&self) -> Vec<u8> {
         Sha256::digest(serde_json::to_vec(self).unwrap_or_default()).to_vec()
     }
+}
+
+/// What a pull asks the registry for.
+struct PullPlan {
+    /// The name to record.
+    reference: Reference,
+    /// The name to request.
+    source: Reference,
+    existing: Option<Object>,
+    /// Whether `existing` lacks none of the architectures.
+    is_complete: bool,
+    architectures: Vec<String>,
 }
 
 /// Why a pull failed.
@@ -127,13 +147,17 @@ impl Images {
                 .parse::<std::net::IpAddr>()
                 .is_ok_and(|address| address.is_loopback());
 
-        if chosen_node != cluster.me() && !is_local && cluster.store.view().version() >= features::PULLS {
+        let needed_version = if pull_request.node_logins { features::RELEASE_0_4 } else { features::PULLS };
+        if chosen_node != cluster.me() && !is_local && cluster.store.view().version() >= needed_version {
             let request = Request::Pull(serde_json::to_vec(pull_request).unwrap_or_default());
             match cluster.mesh.request_bulk(chosen_node, request).await {
                 Ok(Response::Pulled(image)) => {
                     return serde_json::from_slice(&image)
                         .map(Object)
                         .map_err(|error| ImageError::Corrupted(error.to_string()));
+                }
+                Ok(Response::NotPulled { why, settled: true }) if pull_request.node_logins => {
+                    debug!(first = %chosen_node, why, "the chosen node's logins failed: trying this node's")
                 }
                 Ok(Response::NotPulled { why, settled: true }) => return Err(not_pulled(why)),
                 // The cause may be that node's network or its hosts.toml.
@@ -186,9 +210,16 @@ impl Images {
 
     /// Pulls on behalf of another node.
     pub async fn pull_for(self: &Arc<Self>, pull_request: &[u8]) -> Response {
-        let Ok(pull_request) = serde_json::from_slice(pull_request) else {
+        let Ok(pull_request) = serde_json::from_slice::<PullRequest>(pull_request) else {
             return Response::Refused("invalid pull request".into());
         };
+
+        if let Some(namespace) = pull_request.login_namespace()
+            && let Ok(reference) = Reference::parse(&pull_request.reference)
+            && !self.logins.has_any(&reference, namespace).await
+        {
+            return Response::Refused("this node has no login for the image".into());
+        }
 
         match self.pull_here(&pull_request).await {
             Ok(image) => Response::Pulled(image.to_vec()),
@@ -270,59 +301,18 @@ impl Images {
             return Err(PullFailure { message: why.clone(), is_permanent: true });
         }
 
-        let pulled = self.origin_after(pull_request, existing.as_ref());
-        let download = async {
-            let registry = Registry::new(&source, Path::new(CONFIG_DIRECTORY), &pull_request.keys)?;
-            // An image without a reachable copy is downloaded again, even if its tag has not moved.
-            if let Some(existing) =
-                existing.filter(|existing| is_complete && has_reachable_holder(cluster, existing))
-                && has_digest(&existing, &registry.digest().await?.to_string())
-            {
-                if pull_request.typed {
-                    origin::renew(&cluster.store, &existing).await;
-                }
-                return Ok(existing);
-            }
+        let mut logins = self.logins.select(&source, pull_request.login_namespace().as_slice()).await;
+        let plan = PullPlan { reference, source, existing, is_complete, architectures };
 
-            let started_ms = clock::millis();
-            let resolved_images = registry.find(&architectures).await?;
-            let blobs: Vec<_> = resolved_images.iter().flat_map(|resolved| resolved.blobs.clone()).collect();
-            check_space(&cluster.config.data, &blobs)?;
+        let mut result =
+            self.try_pull(pull_request, &plan, &logins.after(&pull_request.keys), progress).await;
+        if let Err(PullError::Registry(error)) = &result
+            && logins.renew(error).await
+        {
+            result = self.try_pull(pull_request, &plan, &logins.after(&pull_request.keys), progress).await;
+        }
 
-            let manifests = resolved_images.iter().map(|resolved| resolved.manifest);
-            let _protection = self.incoming.protect(blobs.iter().map(|(digest, _)| *digest).chain(manifests));
-
-            // Each manifest's first blob is its config, not a layer.
-            let layers: Vec<_> =
-                resolved_images.iter().flat_map(|resolved| resolved.blobs.iter().skip(1).copied()).collect();
-            progress.begin(&layers, |digest| self.store.has(digest));
-
-            let mut loaded_images = Vec::new();
-            for resolved in resolved_images {
-                loaded_images.push(self.download_image(&registry, resolved, progress).await?);
-            }
-
-            let primary_image = loaded_images.remove(0);
-            let loaded = Loaded { others: loaded_images, ..primary_image };
-            let pulled_by = pull_request.namespace.as_deref().filter(|_| registry.has_credentials());
-            let mut annotations = Vec::from_iter(pulled_by.map(|namespace| (PULLED_BY, namespace)));
-            annotations.extend(pulled.map(|pulled| (PULLED, pulled.as_str())));
-
-            let image = replicate_and_record_with(
-                self,
-                &reference.to_string(),
-                &loaded,
-                false,
-                &architectures,
-                &annotations,
-            )
-            .await?;
-            info!(image = %reference, took_ms = clock::millis() - started_ms, "pulled");
-
-            Ok(image)
-        };
-
-        download.await.map_err(|error: PullError| {
+        result.map_err(|error: PullError| {
             let is_permanent = matches!(&error, PullError::Registry(error) if error.is_same_on_every_node());
             if let PullError::Registry(error) = &error
                 && let Some(pause) = error.retry_after()
@@ -336,8 +326,70 @@ impl Images {
                 unresponsive_registries.insert(host, clock::millis() + UNRESPONSIVE_BACKOFF_MS);
             }
 
-            PullFailure { message: error.to_string(), is_permanent }
+            PullFailure { message: logins.explain(error.to_string(), cluster.name()), is_permanent }
         })
+    }
+
+    /// Downloads and records the image, unless the cluster's copy is up to date.
+    async fn try_pull(
+        &self,
+        pull_request: &PullRequest,
+        plan: &PullPlan,
+        credentials: &[Credential],
+        progress: &Progress,
+    ) -> Result<Object, PullError> {
+        let PullPlan { reference, source, existing, is_complete, architectures } = plan;
+        let cluster = &self.cluster;
+        let pulled = self.origin_after(pull_request, existing.as_ref());
+
+        let registry = Registry::new(source, Path::new(CONFIG_DIRECTORY), credentials)?;
+        // An image without a reachable copy is downloaded again, even if its tag has not moved.
+        if let Some(existing) =
+            existing.as_ref().filter(|existing| *is_complete && has_reachable_holder(cluster, existing))
+            && has_digest(existing, &registry.digest().await?.to_string())
+        {
+            if pull_request.typed {
+                origin::renew(&cluster.store, existing).await;
+            }
+            return Ok(existing.clone());
+        }
+
+        let started_ms = clock::millis();
+        let resolved_images = registry.find(architectures).await?;
+        let blobs: Vec<_> = resolved_images.iter().flat_map(|resolved| resolved.blobs.clone()).collect();
+        check_space(&cluster.config.data, &blobs)?;
+
+        let manifests = resolved_images.iter().map(|resolved| resolved.manifest);
+        let _protection = self.incoming.protect(blobs.iter().map(|(digest, _)| *digest).chain(manifests));
+
+        // Each manifest's first blob is its config, not a layer.
+        let layers: Vec<_> =
+            resolved_images.iter().flat_map(|resolved| resolved.blobs.iter().skip(1).copied()).collect();
+        progress.begin(&layers, |digest| self.store.has(digest));
+
+        let mut loaded_images = Vec::new();
+        for resolved in resolved_images {
+            loaded_images.push(self.download_image(&registry, resolved, progress).await?);
+        }
+
+        let primary_image = loaded_images.remove(0);
+        let loaded = Loaded { others: loaded_images, ..primary_image };
+        let pulled_by = pull_request.namespace.as_deref().filter(|_| registry.has_credentials());
+        let mut annotations = Vec::from_iter(pulled_by.map(|namespace| (PULLED_BY, namespace)));
+        annotations.extend(pulled.map(|pulled| (PULLED, pulled.as_str())));
+
+        let image = replicate_and_record_with(
+            self,
+            &reference.to_string(),
+            &loaded,
+            false,
+            architectures,
+            &annotations,
+        )
+        .await?;
+        info!(image = %reference, took_ms = clock::millis() - started_ms, "pulled");
+
+        Ok(image)
     }
 
     /// What the new record says about the image's origin.

@@ -18,6 +18,9 @@ pub struct Credential {
     /// An identity token, which some logins store instead of a password. It is used only to request access tokens.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     identity: String,
+    /// For a node's login, in place of a scope: the base URLs of the only servers that get it.
+    #[serde(skip)]
+    base_urls: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -39,9 +42,22 @@ struct Entry {
 }
 
 /// The username with which a credential helper marks the password as an identity token.
-const TOKEN_USER: &str = "<token>";
+pub(super) const TOKEN_USER: &str = "<token>";
+/// A shorter secret may be part of an ordinary word, where a gap would reveal it.
+const MIN_REDACTED_BYTES: usize = 6;
 
 impl Credential {
+    pub(super) fn for_servers(base_urls: &[String], user: &str, secret: &str) -> Credential {
+        let (password, identity) = if user == TOKEN_USER { ("", secret) } else { (secret, "") };
+        Credential {
+            scope: String::new(),
+            base_urls: base_urls.to_vec(),
+            user: user.into(),
+            password: password.into(),
+            identity: identity.into(),
+        }
+    }
+
     /// Parses a `config.json`, as stored in a Secret of type `kubernetes.io/dockerconfigjson`.
     pub fn from_docker_config(json: &[u8]) -> Result<Vec<Credential>, serde_json::Error> {
         Ok(credentials(serde_json::from_slice::<Config>(json)?.auths))
@@ -57,8 +73,24 @@ impl Credential {
         format!("Basic {}", STANDARD.encode(format!("{}:{}", self.user, self.password)))
     }
 
+    /// Removes the secrets from the message of a server that quotes its request.
+    pub(super) fn redact(&self, message: String) -> String {
+        let authorization = self.basic_authorization();
+        let secrets =
+            [authorization.trim_start_matches("Basic "), self.password.as_str(), self.identity.as_str()];
+
+        secrets
+            .into_iter()
+            .filter(|secret| secret.len() >= MIN_REDACTED_BYTES)
+            .fold(message, |message, secret| message.replace(secret, "[redacted]"))
+    }
+
     pub(super) fn identity(&self) -> Option<&str> {
         (!self.identity.is_empty()).then_some(&self.identity)
+    }
+
+    pub(super) fn is_for_server(&self, base_url: &str) -> bool {
+        self.base_urls.iter().any(|url| url == base_url)
     }
 
     /// Whether the credentials apply to this registry and repository path.
@@ -105,7 +137,7 @@ fn credential(scope: &str, entry: Entry) -> Option<Credential> {
         _ => scope.to_string(),
     };
 
-    Some(Credential { scope, user, password, identity })
+    Some(Credential { scope, user, password, identity, base_urls: Vec::new() })
 }
 
 fn matches_wildcard(pattern: &str, text: &str) -> bool {
@@ -120,6 +152,14 @@ fn matches_wildcard(pattern: &str, text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn quoted_secrets_are_redacted() {
+        let credential = Credential::for_servers(&[], "jane", "hunter2");
+        let message = format!("bad header {} (jane:hunter2)", credential.basic_authorization());
+
+        assert_eq!(credential.redact(message), "bad header Basic [redacted] (jane:[redacted])");
+    }
 
     #[test]
     fn credentials_are_found_for_their_registry_and_path() {

@@ -24,7 +24,10 @@ impl Registry {
         let json: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
         let message =
             ["/errors/0/message", "/details"].iter().find_map(|pointer| json.pointer(pointer)?.as_str());
-        let explanation = one_line(message.unwrap_or(&String::from_utf8_lossy(&body)));
+
+        let text = message.map_or_else(|| String::from_utf8_lossy(&body).into_owned(), String::from);
+        let text = server.credentials.iter().fold(text, |text, credential| credential.redact(text));
+        let explanation = one_line(&text);
 
         match (head.status, head.extensions.get::<Redirected>()) {
             // A CDN takes no login, and a registry responds in JSON.

@@ -140,6 +140,27 @@ pub fn mirrors(directory: &Path, registry: &str) -> Result<Vec<String>, HostsCon
     Ok(hosts.iter().filter(|host| host.is_mirror).map(|host| host.authority().into()).collect())
 }
 
+/// A server that a pull may contact.
+pub struct LoginTarget {
+    /// What a node's login must name to be sent there.
+    pub server: String,
+    pub base_url: String,
+}
+
+/// The servers of a registry. A `server` in `_default` stands in for every registry, so it counts as a mirror.
+pub fn login_targets(directory: &Path, registry: &str) -> Result<Vec<LoginTarget>, HostsConfigError> {
+    let has_own_file = directory.join(registry).join("hosts.toml").exists();
+    let usual_base = format!("{}/v2", default_server(registry));
+
+    let target = |host: &RegistryHost| {
+        let is_registry = !host.is_mirror && (has_own_file || host.base == usual_base);
+        let server = if is_registry { registry } else { host.authority() };
+        LoginTarget { server: server.into(), base_url: host.base.clone() }
+    };
+
+    Ok(load_hosts(directory, registry)?.iter().map(target).collect())
+}
+
 fn parse_hosts_file(text: &str, directory: &Path, registry: &str) -> Result<Vec<RegistryHost>, String> {
     let file: HostsFile = toml::from_str(text).map_err(|error| error.to_string())?;
     let mut hosts = Vec::new();
@@ -244,6 +265,27 @@ mod tests {
 
     fn bases(text: &str, registry: &str) -> Vec<String> {
         parse_hosts_file(text, "/c".as_ref(), registry).unwrap().into_iter().map(|host| host.base).collect()
+    }
+
+    #[test]
+    fn login_of_a_registry_is_not_for_mirrors_or_the_default_server() {
+        let directory = tempfile::tempdir().unwrap();
+        let targets = || -> Vec<String> {
+            let targets = login_targets(directory.path(), "docker.io").unwrap();
+            targets.into_iter().map(|target| target.server).collect()
+        };
+        let configure = |name: &str| {
+            let text = "server = 'https://s.test'\n[host.'http://m.test']";
+            std::fs::create_dir(directory.path().join(name)).unwrap();
+            std::fs::write(directory.path().join(name).join("hosts.toml"), text).unwrap();
+        };
+        assert_eq!(targets(), ["docker.io"]);
+
+        configure("_default");
+        assert_eq!(targets(), ["m.test", "s.test"]);
+
+        configure("docker.io");
+        assert_eq!(targets(), ["m.test", "docker.io"]);
     }
 
     #[test]

@@ -148,6 +148,24 @@ pub fn credentials(port: u16) -> Vec<Credential> {
 }
 
 #[test]
+fn node_login_is_given_only_to_its_own_server() {
+    let directory = tempfile::tempdir().unwrap();
+    let hosts = "server = 'http://s.test'\n[host.'http://m.test']";
+    std::fs::create_dir(directory.path().join("_default")).unwrap();
+    std::fs::write(directory.path().join("_default/hosts.toml"), hosts).unwrap();
+
+    // A pod's author chooses the image's name, which may be that of either server.
+    for image in ["r.test/app", "m.test/app", "s.test/app"] {
+        let reference = Reference::parse(image).unwrap();
+        let login = Credential::for_servers(&["http://m.test/v2".into()], "user", "secret");
+        let registry = Registry::new(&reference, directory.path(), &[login]).unwrap();
+
+        let counts: Vec<usize> = registry.servers.iter().map(|server| server.credentials.len()).collect();
+        assert_eq!(counts, [1, 0], "{image}");
+    }
+}
+
+#[test]
 fn tags_are_listed_from_all_pages_of_the_same_repository() {
     with_registry(async |port| {
         let tags = client_for(port, "team/app", &credentials(port)).tags().await;

@@ -114,6 +114,7 @@ fn namespace_admin_is_confined() {
         other_networks_need_a_grant(ann),
         private_images_need_access(ann),
         images_pulled_by_others_need_credentials(ann),
+        crate::images::node_logins::node_logins_serve_only_their_namespaces(ann.world),
         ingresses_stay_within_the_namespace(ann),
         class_change_gives_away_no_host(ann),
         gateways::hosts_are_owned_across_both_apis(ann),

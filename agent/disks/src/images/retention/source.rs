@@ -72,7 +72,8 @@ impl SourceChecks {
 
         self.checks_in_pass += 1;
         let credentials = pull_credentials(images, view, image, &name).await;
-        let result = tokio::time::timeout(TIMEOUT, check(image, &name, &credentials)).await;
+        let result =
+            tokio::time::timeout(TIMEOUT, check_with_logins(images, image, &name, &credentials)).await;
         let Err(error) = result.unwrap_or(Err(Unconfirmed::Timeout)) else { return true };
 
         if error.is_outage() {
@@ -96,6 +97,27 @@ impl SourceChecks {
             && !self.failed_registries.contains(registry)
             && self.failures_ms.get(object_name).is_none_or(|failed_ms| now_ms >= failed_ms + delay_ms)
     }
+}
+
+/// Adds this node's logins for the namespaces that have pulled the image.
+async fn check_with_logins(
+    images: &Images,
+    image: &Object,
+    name: &Reference,
+    pull_secrets: &[Credential],
+) -> Result<(), Unconfirmed> {
+    let namespaces: Vec<&str> =
+        image.annotation(PULLED_BY).unwrap_or_default().split_terminator(',').collect();
+    let mut logins = images.logins.select(name, &namespaces).await;
+
+    let result = check(image, name, &logins.after(pull_secrets)).await;
+    if let Err(Unconfirmed::Registry(error)) = &result
+        && logins.renew(error).await
+    {
+        return check(image, name, &logins.after(pull_secrets)).await;
+    }
+
+    result
 }
 
 /// A registry's clean-up may delete the manifests below an index and leave the index, so each is requested.

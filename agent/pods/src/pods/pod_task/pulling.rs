@@ -329,10 +329,12 @@ impl Puller {
         }
 
         let reference = Image::of(image).spec().reference();
+        let name = parse_name(reference)?;
         let private_error = |why| ImageError::Private { reference: reference.into(), why };
         let request = PullRequest {
             reference: reference.into(),
             keys: self.pull_credentials(pod).await.0,
+            node_logins: self.host.images.logins.has_any(&name, pod.namespace()).await,
             ..Default::default()
         };
 
@@ -343,8 +345,9 @@ impl Puller {
             return Err(private_error(last_failure.message.clone()));
         }
 
-        let proof = self.host.images.prove_access(image, pod.namespace(), &request.keys).await;
+        let proof = self.host.images.prove_pod_access(image, pod.namespace(), &request.keys).await;
         proof
+            .map_err(|why| why + self.login_hint().as_str())
             .inspect_err(|why| {
                 record_back_off(&mut self.pull_state.access_failures, request, why, clock::millis())
             })
@@ -369,15 +372,20 @@ impl Puller {
 
         let join_error =
             |error: JoinError| ImageError::NotPulled { reference: reference.into(), why: error.to_string() };
-        let result = result.map_err(join_error).flatten();
-        match &result {
+        let mut result = result.map_err(join_error).flatten();
+        match &mut result {
             Ok(image) => self.report_pulled(pod, &pull, image),
             Err(ImageError::NotPulled { why, .. }) => {
+                why.push_str(&self.login_hint());
                 self.pull_state.failed(pull.request, why, clock::millis())
             }
             _ => {}
         }
         result
+    }
+
+    fn login_hint(&self) -> String {
+        self.host.images.logins.invalid_file_hint(self.cluster.name())
     }
 
     fn report_pulled(&self, pod: &Object, pull: &Pull, image: &Object) {
@@ -396,11 +404,13 @@ impl Puller {
     ) -> Result<Pull, ImageError> {
         let refresh = cluster_image.is_some();
         let before = cluster_image.map(|cluster_image| Image::of(cluster_image).spec().digest().to_string());
-        parse_name(reference)?;
+        let name = parse_name(reference)?;
 
         let (keys, warnings) = self.pull_credentials(pod).await;
-        let namespace = (!keys.is_empty()).then(|| pod.namespace().into());
-        let request = PullRequest { reference: reference.into(), keys, refresh, typed: false, namespace };
+        let node_logins = self.host.images.logins.has_any(&name, pod.namespace()).await;
+        let namespace = (node_logins || !keys.is_empty()).then(|| pod.namespace().into());
+        let request =
+            PullRequest { reference: reference.into(), keys, refresh, typed: false, namespace, node_logins };
         if let Some(error) = self.pull_state.back_off_error(&request, clock::millis()) {
             return Err(error);
         }

@@ -133,7 +133,7 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
                 keys: credentials.clone(),
                 refresh: true,
                 typed: true,
-                namespace: None,
+                ..Default::default()
             };
             call.server.images.pull(&request).await.map_err(|error| Failure(500, error.to_string()))?;
         }

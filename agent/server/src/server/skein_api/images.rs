@@ -166,7 +166,7 @@ pub async fn pull(
     keys: Vec<Credential>,
 ) -> Reply {
     let pull_request =
-        PullRequest { reference: reference.into(), keys, refresh: true, typed: true, namespace: None };
+        PullRequest { reference: reference.into(), keys, refresh: true, typed: true, ..Default::default() };
 
     let existing_image = images::find(&images.cluster.store.view(), reference);
     let pulling = {

@@ -10,12 +10,15 @@ use agent_disks::images::pulls::PullRequest;
 use agent_disks::images::{Images, image_kind, is_built_locally, object_names, parse_name, platforms};
 use agent_network::network::networks;
 use agent_objects::access::{Attributes, Caller};
+use agent_objects::objects::guards::pod_security;
 use agent_objects::objects::image_records::record_by_name;
 use agent_pods::builds::remote::BuildImages;
+use api::containers::process::ALLOW_SOCKETCALL;
 use api::errors::ApiError;
+use api::pod_security::Level;
 use api::reference::OWN_REGISTRY;
 use api::skein_v1::{IMAGE_CONTEXT_PREFIX, RemoteBuildRequest, check_build_platform};
-use api::typed::{Namespace, Network, NetworkPolicy, PolicyType};
+use api::typed::{Namespace, Network, NetworkPolicy, Pod, PolicyType};
 use api::{Object, keys};
 use futures_util::future::BoxFuture;
 use images::registry::Credential;
@@ -71,6 +74,9 @@ impl Rights {
             rights.check_tags(request).map_err(ApiError::Forbidden)?;
             rights.check_network(view, request.build.network.as_deref()).map_err(ApiError::Forbidden)?;
         }
+        if request.build.options.allows_socketcall() {
+            rights.check_socketcall(view).map_err(ApiError::Forbidden)?;
+        }
 
         Ok(rights)
     }
@@ -118,6 +124,22 @@ impl Rights {
                 "namespace {namespace} has a NetworkPolicy for egress, which cannot be applied to a build: add --network none (in a Compose file, 'network: none' under 'build'), or build in another namespace"
             )),
             _ => Ok(()),
+        }
+    }
+
+    /// The user must be able to run an unconfined pod in the namespace.
+    fn check_socketcall(&self, view: &View) -> Result<(), String> {
+        let namespace = &self.namespace;
+        let standard = pod_security::policy(view, namespace).enforce;
+
+        if standard.level >= Level::Baseline {
+            Err(format!(
+                "{ALLOW_SOCKETCALL} violates PodSecurity \"{standard}\" of namespace {namespace}: omit it, or build in another namespace"
+            ))
+        } else if !self.caller.may(&Attributes::kind("create", Pod::KIND).named(namespace, "")) {
+            Err(format!("{ALLOW_SOCKETCALL} needs the permission to create pods in namespace {namespace}"))
+        } else {
+            Ok(())
         }
     }
 
@@ -180,7 +202,7 @@ impl Rights {
         }
     }
 
-    /// A tenant's pull is like that of a pod in the namespace.
+    /// A tenant's pull is like that of a pod in the namespace, without the node's logins.
     async fn pull(&self, name: &str) -> Result<Object, String> {
         let request = PullRequest {
             reference: name.into(),
@@ -188,6 +210,7 @@ impl Rights {
             refresh: self.refreshes,
             typed: !self.is_tenant,
             namespace: self.is_tenant.then(|| self.namespace.clone()),
+            node_logins: false,
         };
 
         self.images.pull(&request).await.map_err(|error| error.to_string())

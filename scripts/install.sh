@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Installs skein on this machine and starts the agent: a .deb with apt, anything else under /usr/local.
+# Installs skein on this machine and starts the agent: a .deb with apt, an .rpm with dnf or zypper, anything else under /usr/local.
 #
-#   install.sh FILE.deb|FILE.tar.gz [ADDRESS]     verified against SHA256SUMS, if that is in the same directory
+#   install.sh FILE.deb|FILE.rpm|FILE.tar.gz [ADDRESS]     verified against SHA256SUMS, if that is in the same directory
 #   install.sh BINARY UNIT [ADDRESS]
 #
 # ADDRESS is the IP address at which other nodes reach this one, if it has several. Running the script again restarts
@@ -10,13 +10,13 @@ set -euo pipefail
 export DEBIAN_FRONTEND=noninteractive
 
 fail() { echo "install.sh: $*" >&2; exit 1; }
-write_flags() { if [ -n "$address" ]; then echo "SKEIN_FLAGS=--address $address" >/etc/default/skein; fi; }
+write_flags() { if [ -n "$address" ]; then mkdir -p /etc/default && echo "SKEIN_FLAGS=--address $address" >/etc/default/skein; fi; }
 
 file=${1:-} unit=
 case $#:$file in
-    [12]:*.deb | [12]:*.tar.gz) address=${2:-} ;;
+    [12]:*.deb | [12]:*.rpm | [12]:*.tar.gz) address=${2:-} ;;
     [23]:*) unit=$2 address=${3:-} ;;
-    *) echo "usage: install.sh FILE.deb|FILE.tar.gz [ADDRESS], or install.sh BINARY UNIT [ADDRESS]" >&2; exit 2 ;;
+    *) echo "usage: install.sh FILE.deb|FILE.rpm|FILE.tar.gz [ADDRESS], or install.sh BINARY UNIT [ADDRESS]" >&2; exit 2 ;;
 esac
 [ -f "$file" ] || fail "file not found: $file"
 [ -z "$unit" ] || grep -qs '^\[Service\]' "$unit" || fail "$unit is not a systemd unit"
@@ -29,14 +29,43 @@ fi
 [ "$(id -u)" = 0 ] || fail "must be run as root"
 [ -d /run/systemd/system ] || fail "systemd is not running: start 'skein agent' with this machine's init system"
 
+# The command that installs a package here.
+installer=
+for candidate in 'apt-get install' 'dnf install' 'zypper install' 'pacman -S'; do
+    if [ -z "$installer" ] && command -v "${candidate% *}" >/dev/null; then installer=$candidate; fi
+done
+
 if ! command -v nft >/dev/null; then
-    command -v apt-get >/dev/null || fail "install nftables first: skein requires the nft command"
-    apt-get update -q >/dev/null
-    apt-get install -q -y --no-install-recommends nftables >/dev/null
+    case $installer in
+        apt-get*)
+            apt-get update -q
+            apt-get install -q -y --no-install-recommends nftables
+            ;;
+        dnf* | zypper*) $installer -y nftables ;;
+        *) fail "skein requires the nft command: ${installer:-install} nftables" ;;
+    esac >/dev/null
+fi
+
+if [[ $file = *.rpm ]]; then
+    [[ $installer =~ ^(dnf|zypper) ]] || fail "this system does not use dnf or zypper: use the .deb or the tarball"
+    file=$(realpath "$file")
+    [ "$(rpm -qp --queryformat '%{NAME}' "$file")" = skein ] || fail "$file is not a skein package"
+    arch=$(rpm -qp --queryformat '%{ARCH}' "$file")
+    [ "$arch" = "$(uname -m)" ] || fail "$file is for $arch: build one with 'make package ARCH=amd64' or 'ARCH=arm64'"
+    write_flags
+
+    if [ "$(rpm -q skein)" = "$(rpm -qp "$file")" ]; then
+        rpm --reinstall "$file"
+    elif [[ $installer = dnf* ]]; then
+        dnf install -y "$file"
+    else
+        zypper install -y --allow-unsigned-rpm "$file"
+    fi
+    exec /usr/bin/skein version
 fi
 
 if [[ $file = *.deb ]]; then
-    command -v apt-get >/dev/null || fail "apt is not available: use the tarball"
+    command -v apt-get >/dev/null || fail "apt is not available: use the .rpm or the tarball"
     [ "$(dpkg-deb --field "$file" Package)" = skein ] || fail "$file is not a skein package"
     arch=$(dpkg-deb --field "$file" Architecture)
     [ "$arch" = "$(dpkg --print-architecture)" ] || fail "$file is for $arch: build one with 'make package ARCH=$(dpkg --print-architecture)'"
@@ -45,9 +74,10 @@ if [[ $file = *.deb ]]; then
     exec /usr/bin/skein version
 fi
 
-command -v restic >/dev/null || echo "note: 'skein backup' needs restic on every node: apt install restic" >&2
+command -v restic >/dev/null || echo "note: 'skein backup' needs restic 0.14 or newer on every node${installer:+: $installer restic}" >&2
 
 [ "$(dpkg-query -W -f='${db:Status-Status}' skein 2>/dev/null)" != installed ] || fail "skein is installed as a package: use the .deb"
+if [[ $installer =~ ^(dnf|zypper) ]] && rpm -q skein &>/dev/null; then fail "skein is installed as a package: use the .rpm"; fi
 # Beside the old file, then over it: the old one may be running.
 new=$(mktemp -d /usr/local/bin/.skein.XXXXXX)
 trap 'rm -rf "$new"' EXIT

@@ -17,6 +17,13 @@ for binary in "$@"; do
     [[ $binary =~ ^(skein|testbed)$ ]] || { echo "usage: scripts/release.sh [skein] [testbed]" >&2; exit 2; }
 done
 
+# The linker would find out only after everything is compiled. A cross toolchain brings its own.
+if [ "$ARCH" = "$(machine_arch)" ]; then
+    for library in libc.a libseccomp.a; do
+        static_library $library >/dev/null || { echo "release: $library is missing: run 'scripts/setup.sh package'" >&2; exit 1; }
+    done
+fi
+
 LIMIT=80000000
 # Own directory: these flags would make cargo build everything in target/ anew, each time they change.
 export CARGO_TARGET_DIR=$PWD/target/static

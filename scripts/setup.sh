@@ -18,7 +18,7 @@
 #   bench-volumes   rsync and OpenSSH
 #   bench-backups   restic and rsync
 #   bench-net       iperf3, dnsperf, unbound, wrk and nginx
-#   package         cargo-deb
+#   package         cargo-deb, rpmbuild and the static C libraries
 #   amd64, arm64    a cross toolchain for that architecture, unless it is this machine's
 #   vm, vm-arm64    QEMU
 #   vm-replicated   QEMU, Python, PostgreSQL, restic and Compose (needs micromamba)
@@ -35,7 +35,7 @@
 #
 # It uses a program that is already installed, wherever it came from. It never removes a package: if apt would, it installs nothing and
 # names the conflict. It announces upgrades and downgrades, and neither starts nor enables a service. Without apt or without root, it
-# lists what is missing, with Debian's package names.
+# lists what is missing, with the package names of dnf, zypper or pacman where it knows them, and otherwise with Debian's.
 #
 # Under sudo, it compiles as you, with your PATH and rustup. Only apt, tests and clusters run as root, and only the clusters' data and
 # images in .cache belong to root.
@@ -48,6 +48,7 @@ cd "$(dirname "$0")/.."
 . scripts/user.sh
 . scripts/setup/common.sh
 . scripts/setup/apt.sh
+. scripts/setup/names.sh
 . scripts/setup/needs.sh
 . scripts/setup/purposes.sh
 . scripts/setup/preflight.sh

@@ -8,7 +8,7 @@ export RUSTFLAGS=
 ARCH=${ARCH:-$(machine_arch)}
 if [ "$ARCH" = "$(machine_arch)" ]; then
     target=$(rustc -vV | sed -n 's/^host: //p') emulator='' dist=target/dist
-    LIBSECCOMP_LIB_PATH=/usr/lib/$(gcc -print-multiarch)
+    LIBSECCOMP_LIB_PATH=$(dirname "$(static_library libseccomp.a || true)")
     export LIBSECCOMP_LIB_PATH
 elif [ -f ".cache/cross/$ARCH/env" ]; then
     . ".cache/cross/$ARCH/env"

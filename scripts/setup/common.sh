@@ -33,6 +33,12 @@ rust_version() { { RUSTUP_AUTO_INSTALL=0 "$@" --version 2>/dev/null || true; } |
 
 is_static() { [ -x "$1" ] && [[ $(ldd "$1" 2>&1) != *'=>'* ]]; }
 
+# Prints the path at which the C compiler finds a library, or fails.
+static_library() {
+    local path
+    path=$(cc "-print-file-name=$1") && [[ $path = /* ]] && realpath "$path"
+}
+
 # Prints the path of a statically linked BusyBox. The tests' images contain no libraries.
 static_busybox() {
     local path

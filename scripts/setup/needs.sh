@@ -53,7 +53,7 @@ report_missing() {
     local what
     warn "these are missing:"
     for what in "${!missing[@]}"; do
-        echo "  $what${missing[$what]:+ (Debian: ${missing[$what]})}"
+        echo "  $what${missing[$what]:+ ($(package_hint "${missing[$what]}"))}"
     done | sort >&2
     fail "$1"
 }

@@ -117,6 +117,20 @@ needs_of_qemu() {
     need_program openssl
 }
 
+needs_of_package() {
+    need_tool readelf binutils
+    need_tool rpmbuild rpm
+    need_tool xz xz-utils
+    [ -z "${SKEIN_BIN:-}" ] || return 0
+
+    need libc.a libc6-dev static_library libc.a
+    if have apt-get || have dnf; then
+        need libseccomp.a libseccomp-dev static_library libseccomp.a
+    else
+        need "libseccomp.a: if no package has it, build libseccomp with --enable-static" "" static_library libseccomp.a
+    fi
+}
+
 needs_of_cross_build() {
     local arch=$1 cpu
     [ "$arch" != "$(machine_arch)" ] || return 0
@@ -196,7 +210,7 @@ needs_of() {
             local program
             for program in iperf3 dnsperf unbound nginx wrk; do need_program $program; done
             ;;
-        package) need_tool readelf binutils ;;
+        package) needs_of_package ;;
         amd64 | arm64) needs_of_cross_build "$1" ;;
         vm)
             need_program crun

@@ -24,6 +24,7 @@ fi
 . scripts/user.sh
 . scripts/setup/common.sh
 . scripts/setup/apt.sh
+. scripts/setup/names.sh
 . scripts/setup/needs.sh
 . scripts/setup/purposes.sh
 . scripts/setup/preflight.sh
@@ -178,6 +179,18 @@ test_without_apt_everything_missing_is_named_at_once() {
     fails satisfy needs_of_purposes
     printed "has no apt"
     for what in "or rustup" Node.js "protoc (Debian: protobuf-compiler)" "nft (Debian: nftables)" "static" restic; do printed "$what"; done
+}
+
+test_static_libraries_are_asked_for_by_the_names_of_dnf() {
+    package fedora 1.0 "dnf cc"
+    preinstall fedora
+    rm basic/{apt-get,apt-cache,dpkg*}
+    unset SKEIN_BIN
+
+    fails satisfy needs_of package
+    printed "libc.a (dnf install glibc-devel glibc-static)"
+    printed "libseccomp.a (dnf install libseccomp-devel libseccomp-static)"
+    printed "rpmbuild (dnf install rpm-build)"
 }
 
 test_without_apt_or_root_it_continues_if_nothing_is_missing() {

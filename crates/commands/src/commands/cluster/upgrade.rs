@@ -34,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub struct Upgrade {
-    /// The new binary, or a .deb or .tar.gz that contains it. A mixed cluster needs one file for each architecture.
+    /// The new binary, or a .deb, .rpm or .tar.gz that contains it. A mixed cluster needs one file for each architecture.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// How long to wait for each new agent before its node is rolled back, and for replicated volumes to become healthy.

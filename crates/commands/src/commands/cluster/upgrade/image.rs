@@ -18,8 +18,9 @@ pub fn read_binary(file: &Path) -> Result<Vec<u8>, CommandError> {
     std::fs::File::open(file).and_then(|open| open.take(4).read_to_end(&mut magic)).map_err(read_error)?;
 
     let candidate = match magic.as_slice() {
-        b"!<ar" => unpack(file, "dpkg-deb", "--fsys-tarfile")?,
-        [0x1f, 0x8b, ..] => unpack(file, "gzip", "-dc")?,
+        b"!<ar" => unpack(file, "dpkg-deb", &["--fsys-tarfile", "-"])?,
+        [0xed, 0xab, 0xee, 0xdb] => unpack(file, "rpm2archive", &["-"])?,
+        [0x1f, 0x8b, ..] => unpack(file, "gzip", &["-dc"])?,
         b"\x7fELF" | [b'#', b'!', ..] => Some(std::fs::read(file).map_err(read_error)?),
         _ => None,
     };
@@ -32,7 +33,7 @@ pub fn read_binary(file: &Path) -> Result<Vec<u8>, CommandError> {
             Ok(binary)
         }
         _ => Err(CommandError::Failed(format!(
-            "{} is not a skein binary that runs on this node, or a complete .deb or .tar.gz that contains one: build them with 'make package'",
+            "{} is not a skein binary that runs on this node, or a complete .deb, .rpm or .tar.gz that contains one: build them with 'make package'",
             file.display()
         ))),
     }
@@ -45,16 +46,24 @@ pub fn matches_architecture(binary: &[u8], architecture: &str) -> bool {
         || matches!((binary.get(18..20), architecture), (Some([62, 0]), "amd64") | (Some([183, 0]), "arm64"))
 }
 
-/// Unpacks the file with a program that outputs a tar archive.
-fn unpack(file: &Path, program: &str, flag: &str) -> Result<Option<Vec<u8>>, CommandError> {
+/// Unpacks the file with a program that reads it from standard input, and outputs a tar archive.
+fn unpack(file: &Path, program: &str, arguments: &[&str]) -> Result<Option<Vec<u8>>, CommandError> {
     let missing_program = |_| {
         CommandError::Failed(format!(
             "unpacking this file requires {program}: install it, or pass the binary itself"
         ))
     };
 
-    let output = Command::new(program).args([flag, "--"]).arg(file).output().map_err(missing_program)?;
-    let mut archive = tar::Archive::new(output.stdout.as_slice());
+    let input = std::fs::File::open(file)?;
+    let output = Command::new(program).args(arguments).stdin(input).output().map_err(missing_program)?;
+
+    // Older versions of rpm2archive always compress.
+    let stream: Box<dyn Read> = match output.stdout.as_slice() {
+        compressed @ [0x1f, 0x8b, ..] => Box::new(flate2::read::GzDecoder::new(compressed)),
+        plain => Box::new(plain),
+    };
+
+    let mut archive = tar::Archive::new(stream);
     let binary_entry = archive.entries()?.map_while(Result::ok).find(|entry| {
         let is_program = entry.size() > 0 && entry.header().mode().is_ok_and(|mode| mode & 0o100 != 0);
         is_program && entry.path().is_ok_and(|path| path.ends_with("skein"))

@@ -54,7 +54,7 @@ http {
 pub enum ImageError {
     #[error(transparent)]
     Mirror(#[from] MirrorError),
-    #[error("debootstrap cannot be started: {0}; install the package debootstrap")]
+    #[error("debootstrap cannot be started: {0}; {advice}", advice = portable::packages::Package::Named("debootstrap").advice())]
     NoDebootstrap(io::Error),
     #[error("debootstrap from {mirror} failed; its last output:\n{tail}")]
     Debootstrap { mirror: String, tail: String },

@@ -13,10 +13,17 @@ use crate::sys;
 /// A tool (`ip`, `nft`) failed inside a namespace.
 #[derive(Debug, thiserror::Error)]
 pub enum ToolError {
-    #[error("{program} cannot be started: {source}; install the package that has it (iproute2, nftables)")]
+    #[error("{program} cannot be started: {source}; {}", package_of(.program).advice())]
     Missing { program: &'static str, source: io::Error },
     #[error("{program} failed:\n{script}\n{stderr}")]
     Failed { program: &'static str, script: String, stderr: String },
+}
+
+fn package_of(program: &str) -> portable::packages::Package {
+    match program {
+        "nft" => portable::packages::Package::Nftables,
+        _ => portable::packages::Package::Iproute,
+    }
 }
 
 /// Creates a network namespace, which exists as long as the descriptor is open.

@@ -76,7 +76,8 @@ pub enum BackupError {
     )]
     OldRestic { node: String, version: String },
     #[error(
-        "restic 0.14 or newer is missing on {node}: install it there, for example with 'apt install restic'"
+        "restic 0.14 or newer is missing on {node}: on that node, {}",
+        portable::packages::Package::Restic.advice()
     )]
     NoRestic { node: String },
     #[error("restic on {node}: {why}")]

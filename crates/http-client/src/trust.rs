@@ -145,8 +145,8 @@ impl ServerCertVerifier for Trust {
                 verify_dates(certificate, now)?;
             }
         } else if anchors.roots.is_empty() && anchors.configured.is_empty() {
-            let message = "this node has no trusted CA certificates: install the ca-certificates package";
-            return Err(Error::General(message.into()));
+            let advice = portable::packages::Package::CaCertificates.advice();
+            return Err(Error::General(format!("this node has no trusted CA certificates: {advice}")));
         } else {
             let algorithms = self.algorithms.all;
             verify_server_cert_signed_by_trust_anchor(

@@ -8,6 +8,7 @@ pub mod clock;
 pub mod codec;
 pub mod frames;
 pub mod ignore;
+pub mod packages;
 pub mod splice;
 mod sys;
 

@@ -44,7 +44,7 @@ pub enum AppArmorError {
     NotLoaded(String),
     #[error("the agent may not apply the AppArmor profile {name:?}: {source}")]
     Refused { name: String, source: io::Error },
-    #[error("apparmor_parser is not installed: install the package apparmor")]
+    #[error("apparmor_parser is not installed: {}", portable::packages::Package::AppArmor.advice())]
     NoParser,
     #[error("securityfs is not mounted at /sys/kernel/security, as is usual inside a container")]
     NoInterface,

@@ -42,7 +42,7 @@ const ISOLATED_SCRIPTS: u64 = 1000;
 #[derive(Debug, thiserror::Error)]
 pub enum NftError {
     /// The program is missing.
-    #[error("cannot run nft: {0}; install it (apt-get install nftables)")]
+    #[error("cannot run nft: {0}; {advice}", advice = portable::packages::Package::Nftables.advice())]
     Start(#[source] io::Error),
     /// nft or the kernel rejected the script. Nothing was changed.
     #[error("nft failed: {0}")]
@@ -263,6 +263,11 @@ pub fn list(what: &[&str]) -> Result<Option<String>, NftError> {
         ["ruleset"] => list_foreign(what).or_else(|_| list_by_table().map(Some)),
         _ => list_once(what),
     }
+}
+
+/// The items of the whole ruleset, or `None` if nft cannot list all of them.
+pub fn complete_ruleset() -> Option<Vec<serde_json::Value>> {
+    read::items(&list_foreign(&["ruleset"]).ok()??)
 }
 
 /// Like `list_once`, but never repeats a listing that has crashed on this thread: each crash may dump core.

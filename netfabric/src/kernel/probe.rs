@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn missing_feature_is_reported_with_its_remedy() {
         let program = ProbeError::Program(NftError::Start(io::ErrorKind::NotFound.into()));
-        assert!(program.to_string().contains("apt-get install nftables"), "{program}");
+        assert!(program.to_string().contains(&portable::packages::Package::Nftables.advice()), "{program}");
         let rules = ProbeError::Rules(NftError::Refused("Could not process rule: No such file".to_owned()));
         assert!(rules.to_string().contains("nft_numgen"), "{rules}");
     }

@@ -25,7 +25,7 @@ pub enum ClusterError {
     NoAgent,
     #[error("no skein binary next to this program or on PATH: install skein, or set SKEIN_BIN")]
     NoSkein,
-    #[error("cannot run {program}: {source}; install the package {package}")]
+    #[error("cannot run {program}: {source}; install the package that Debian calls {package}")]
     MissingProgram { program: &'static str, package: &'static str, source: io::Error },
     #[error("timed out after {timeout:?} waiting for {what}: {last_error}")]
     Timeout { what: String, timeout: Duration, last_error: String },

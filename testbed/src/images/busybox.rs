@@ -26,7 +26,8 @@ pub fn static_busybox() -> io::Result<Vec<u8>> {
 
     let mut programs = directories.iter().filter_map(|directory| fs::read(directory.join("busybox")).ok());
     programs.find(|program| is_static(program) == Some(true)).ok_or_else(|| {
-        let remedy = "no statically linked busybox: install the package busybox-static, or put one on PATH";
+        let advice = portable::packages::Package::StaticBusybox.advice();
+        let remedy = format!("no statically linked busybox: {advice}, or put one on PATH");
         io::Error::new(io::ErrorKind::NotFound, remedy)
     })
 }

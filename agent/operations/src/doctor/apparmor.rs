@@ -30,6 +30,6 @@ mod tests {
         let note = finding(Err(AppArmorError::NoParser));
 
         assert!(note.is_note && !note.is_fault);
-        assert!(note.text.ends_with("install the package apparmor"), "{}", note.text);
+        assert!(note.text.ends_with(&portable::packages::Package::AppArmor.advice()), "{}", note.text);
     }
 }

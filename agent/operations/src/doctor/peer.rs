@@ -98,7 +98,8 @@ impl Peer {
                 Some(remote_time) => {
                     if let Some(seconds) = clock_skew_seconds(sent_at, remote_time, clock::wall()) {
                         let text = format!(
-                            "the clock of {name} differs by {seconds:+} s; on both nodes, run 'timedatectl set-ntp true || apt install systemd-timesyncd'"
+                            "the clock of {name} differs by {seconds:+} s; on both nodes, run 'timedatectl set-ntp true'. If that fails, first {}",
+                            portable::packages::Package::TimeSync.advice()
                         );
                         faults.push(("clock", text));
                     }

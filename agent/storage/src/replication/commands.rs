@@ -7,18 +7,20 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-/// Each program with its Debian package.
-const PROGRAMS: [(&str, &str); 10] = [
-    ("drbdadm", "drbd-utils"),
-    ("drbdsetup", "drbd-utils"),
-    ("drbdmeta", "drbd-utils"),
-    ("mkfs.ext4", "e2fsprogs"),
-    ("e2fsck", "e2fsprogs"),
-    ("resize2fs", "e2fsprogs"),
-    ("fsfreeze", "util-linux"),
-    ("losetup", "mount"),
-    ("modprobe", "kmod"),
-    ("modinfo", "kmod"),
+use portable::packages::Package;
+
+/// Each program with its package.
+const PROGRAMS: [(&str, Package); 10] = [
+    ("drbdadm", Package::DrbdUtils),
+    ("drbdsetup", Package::DrbdUtils),
+    ("drbdmeta", Package::DrbdUtils),
+    ("mkfs.ext4", Package::E2fsprogs),
+    ("e2fsck", Package::E2fsprogs),
+    ("resize2fs", Package::E2fsprogs),
+    ("fsfreeze", Package::UtilLinux),
+    ("losetup", Package::Losetup),
+    ("modprobe", Package::Kmod),
+    ("modinfo", Package::Kmod),
 ];
 /// The kernel calls `drbdadm` with such a path, whatever the agent's is.
 const SEARCH_PATH: &str = "/sbin:/usr/sbin:/bin:/usr/bin";
@@ -30,7 +32,7 @@ fn find(program: &str) -> Option<PathBuf> {
 /// The remedy if a program is not installed.
 pub fn missing_program() -> Option<String> {
     let (program, package) = PROGRAMS.iter().find(|(program, _)| find(program).is_none())?;
-    Some(format!("{program} is not installed: install the package {package}"))
+    Some(format!("{program} is not installed: {}", package.advice()))
 }
 
 pub fn command(program: &str, arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {

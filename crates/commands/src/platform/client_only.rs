@@ -99,7 +99,10 @@ impl Platform for ClientOnly {
             curl.stdout(to.try_clone()?);
 
             let process = curl.kill_on_drop(true).spawn().map_err(|error| {
-                io::Error::other(format!("a URL needs the program curl: install it ({error})"))
+                io::Error::other(format!(
+                    "a URL needs the program curl: {} ({error})",
+                    portable::packages::Package::Named("curl").advice()
+                ))
             })?;
             let output = process.wait_with_output().await?;
 

@@ -65,7 +65,10 @@ fn join_without_nft_names_the_package() {
     let join: Vec<&str> = join.iter().map(String::as_str).collect();
     for words in [vec!["skein", "init"], join.clone()] {
         let text = world.fails(1, &words);
-        assert!(text.contains("cannot run nft") && text.contains("apt-get install nftables"), "{text}");
+        assert!(
+            text.contains("cannot run nft") && text.contains(&portable::packages::Package::Nftables.advice()),
+            "{text}"
+        );
     }
 
     assert_eq!(member_count(&world, 0), 1, "no node has joined");
@@ -381,7 +384,7 @@ fn network_state(world: &World, host: usize) -> Vec<String> {
 #[test]
 fn killed_agent_converges_to_the_same_rules() {
     let world = serving_cluster(2, "amid");
-    let slots = || world.run(1, &["nft", "-s", "list", "map", "inet", "skein", "vip_slots"]);
+    let slots = || world.run(1, &["nft", "-s", "list", "map", "inet", "skein", "vip_endpoints"]);
 
     for round in 0..4 {
         let before = slots();

@@ -49,7 +49,8 @@ pub(super) async fn list_processes(call: &Call, pod: &Object) -> Outcome {
             return Err(invalid(format!("ps failed with the options {options:?}: {reason}")));
         }
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            return Err(invalid("the node has no ps: install the package procps, or omit the options"));
+            let advice = portable::packages::Package::Procps.advice();
+            return Err(invalid(format!("the node has no ps: {advice}, or omit the options")));
         }
         Err(error) => return Err(Failure(500, format!("cannot run ps: {error}"))),
     };

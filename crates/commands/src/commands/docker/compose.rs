@@ -66,7 +66,7 @@ fn find_program(new_command: impl Fn(&str) -> Command) -> Result<Command, Comman
 
     candidates.into_iter().find(is_installed).map(command).ok_or_else(|| {
         CommandError::NotFound(
-            "Docker Compose is not installed: install version 2 or later, such as the package docker-compose (Debian 13), docker-compose-v2 (Ubuntu) or docker-compose-plugin. It needs no Docker daemon".into(),
+            "Docker Compose is not installed: install version 2 or later, such as the package docker-compose (Debian 13, Fedora, openSUSE, Arch), docker-compose-v2 (Ubuntu) or docker-compose-plugin. It needs no Docker daemon".into(),
         )
     })
 }

@@ -37,7 +37,7 @@ unattended="no service manager would restart the agent: run it as the systemd un
 if [ -d /run/systemd/system ]; then
     # Pods of the first release do not see the machine's processes: systemd hears them by D-Bus only.
     systemctl is-active --quiet skein 2>/dev/null || export SYSTEMCTL_FORCE_BUS=1
-    main=$(systemctl show --property MainPID --value skein) || fail "cannot connect to systemd: run 'apt install dbus' on that node"
+    main=$(systemctl show --property MainPID --value skein) || fail "cannot connect to systemd: install and start D-Bus on that node"
     [ "$main" = "$old" ] || fail "$unattended"
     restart() { systemctl restart skein || true; }
 else

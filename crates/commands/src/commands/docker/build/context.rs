@@ -53,7 +53,8 @@ fn clone(url: &str, reference: &str, into: &Path) -> Result<(), CommandError> {
                 String::from_utf8_lossy(&output.stderr).trim()
             ))),
             Err(error) => Err(CommandError::Failed(format!(
-                "a Git context needs the program git: install it ({error})"
+                "a Git context needs the program git: {} ({error})",
+                portable::packages::Package::Named("git").advice()
             ))),
         }
     };

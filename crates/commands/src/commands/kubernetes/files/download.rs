@@ -21,7 +21,10 @@ pub fn fetch(url: &str) -> Result<(String, Vec<u8>), CommandError> {
     command.args(["--max-time", TIMEOUT_SECONDS]).stdout(Stdio::piped());
 
     let mut curl = command.spawn().map_err(|error| match error.kind() {
-        ErrorKind::NotFound => failure("curl is not installed; install it, or download the file first"),
+        ErrorKind::NotFound => {
+            let advice = portable::packages::Package::Named("curl").advice();
+            failure(&format!("curl is not installed; {advice}, or download the file first"))
+        }
         _ => failure(&format!("cannot start curl: {error}")),
     })?;
 

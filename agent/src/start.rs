@@ -3,6 +3,7 @@
 mod creation;
 mod drill;
 mod host_network;
+mod joining;
 mod late_identity;
 mod leader;
 pub mod reset;
@@ -11,19 +12,19 @@ mod store_tasks;
 pub mod volume_helper;
 mod wiring;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use agent_cluster::config::Config;
 use agent_cluster::identity::pki::{self, Token};
 use agent_cluster::identity::{self, Identity};
 use agent_cluster::keyring::seal::SealKey;
-use agent_cluster::mesh::wire::{JoinRequest, JoinResponse};
 use agent_cluster::mesh::{check_port, join};
 use agent_cluster::store::{self, OpenMode};
 use agent_cluster::{client_limits, client_runtime, clock, keyring, restart};
 use agent_disks::images::copies::report::ImageHealth;
 use agent_disks::volumes;
+use agent_members::members::address::host::Host;
 use agent_members::members::{address, advertised, duplicate_members, timeout_factor};
 use agent_members::recovery::{copies, order, rebuild};
 use agent_pods::pods;
@@ -36,7 +37,7 @@ use api::errors::ApiError;
 pub use api::members::parse_address;
 use api::network::ClusterNetwork;
 pub use api::skein_v1::recovery::RECOVERY_KEY_HEADER;
-use api::skein_v1::{self, Endpoint};
+use api::skein_v1::{self, AddressSelector, Endpoint};
 use hyper::{Method, Request};
 use netfabric::{Fabric, FabricConfig};
 use parking_lot::Mutex;
@@ -45,7 +46,7 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::{error, info, warn};
 
 use creation::{KeySource, init, restore_cluster, restore_from_repository};
-use host_network::Origin;
+use joining::{JoinOptions, join_cluster};
 use wiring::start;
 
 /// The agent cannot start.
@@ -77,6 +78,8 @@ pub enum RunError {
     Addresses(#[from] pods::addresses::AddressError),
     #[error(transparent)]
     Advertised(#[from] advertised::AddressError),
+    #[error(transparent)]
+    Selection(#[from] address::selection::SelectionError),
     #[error("the cluster encrypts pod traffic, but {0}")]
     CannotJoinEncrypted(String),
     #[error("cannot encrypt pod traffic: {0}")]
@@ -124,14 +127,13 @@ enum SetupCommand {
     Init {
         name: Option<String>,
         advertise: Option<IpAddr>,
+        selector: Option<AddressSelector>,
         factor: u32,
         encrypt: bool,
         network: ClusterNetwork,
     },
     Join {
-        address: SocketAddr,
-        token: Token,
-        name: Option<String>,
+        options: JoinOptions,
         advertise: Option<IpAddr>,
     },
     Restore {
@@ -379,23 +381,25 @@ async fn request_setup(
             let status = Ok("waiting for 'skein init' or 'skein join'".into());
             return Ok(json!(agent_operations::doctor::check_unjoined(config, status).await));
         }
-        Some(Endpoint::CheckUnjoined) => return Ok(json!({})),
+        Some(Endpoint::CheckUnjoined) => return Ok(json!(skein_v1::SetupSupport { node_options: true })),
         Some(Endpoint::Init) => {
             let fields: serde_json::Map<String, Value> = serde_json::from_slice(&body).unwrap_or_default();
-            let skein_v1::InitRequest { name, pod_cidr, service_cidr, vxlan_port, advertise_address, timeout_factor, encrypt } =
+            let skein_v1::InitRequest { name, pod_cidr, service_cidr, vxlan_port, advertise_address, timeout_factor, encrypt, node_address } =
                 serde_json::from_value(fields.into()).map_err(|error| bad_request(&error))?;
             let network =
                 ClusterNetwork::from_flags(pod_cidr.as_deref(), service_cidr.as_deref(), vxlan_port, config.mesh_port);
             let factor = timeout_factor::check(timeout_factor.unwrap_or(1)).map_err(|error| bad_request(&error))?;
 
-            SetupCommand::Init { name, advertise: advertise_address, factor, encrypt, network: network.map_err(|error| bad_request(&error))? }
+            SetupCommand::Init { name, advertise: advertise_address, selector: node_address, factor, encrypt, network: network.map_err(|error| bad_request(&error))? }
         }
         Some(Endpoint::Join) => {
-            let skein_v1::JoinRequest { address: text, token, name, advertise_address } =
+            let skein_v1::JoinRequest { address: text, token, name, advertise_address, node_address, no_voter } =
                 serde_json::from_slice(&body).unwrap_or_default();
             let token = Token::parse(&token).map_err(|error| bad_request(&error))?;
             let address = parse_address(&text).ok_or_else(|| bad_request(&format!("invalid address \"{text}\": use IP or IP:PORT")))?;
-            SetupCommand::Join { address, token, name, advertise: advertise_address }
+
+            let options = JoinOptions { address, token, name, selector: node_address, no_voter };
+            SetupCommand::Join { options, advertise: advertise_address }
         }
         Some(Endpoint::RestoreBackup) => {
             SetupCommand::RestoreFromRepository(serde_json::from_slice(&body).map_err(|error| bad_request(&error))?)
@@ -504,8 +508,10 @@ async fn execute_setup(
     check_prerequisites(config).await?;
 
     let result = match command {
-        SetupCommand::Init { name, network, encrypt, .. } => init(config, name, network, encrypt).await,
-        SetupCommand::Join { address, token, name, .. } => join_cluster(config, address, &token, name).await,
+        SetupCommand::Init { name, selector, network, encrypt, .. } => {
+            init(config, name, selector, network, encrypt).await
+        }
+        SetupCommand::Join { options, .. } => join_cluster(config, options).await,
         SetupCommand::Restore { upload, name, recovery_key } => {
             restore_cluster(config, &upload, name, KeySource::Recovery(recovery_key.as_ref())).await
         }
@@ -549,80 +555,13 @@ async fn check_prerequisites(config: &Config) -> Result<(), RunError> {
     Ok(identity::set_store_aside(&config.data, clock::wall().as_second())?)
 }
 
-async fn join_cluster(
-    config: &Config,
-    address: SocketAddr,
-    token: &Token,
-    name: Option<String>,
-) -> Result<(Arc<ApiServer>, SetupResponse), RunError> {
-    let name = node_name(config, name)?;
-    let node_address = match config.address {
-        Some(node_address) => node_address,
-        None => address::source_address(address).map_or_else(|| config.own_address(), Ok)?,
-    };
-
-    // Two connections, because a member waits only briefly for the request, and the steps between may be slow.
-    let connect = || join::connect(address, token, raft_store::Supported::OURS);
-    let greeting = connect().await?.greeting;
-    let (node_address, local_address) = advertised::addresses(config, node_address);
-    advertised::check_join(address, &greeting, token, node_address).await?;
-
-    let network = greeting.network;
-    let warnings = host_network::check(network, Origin::Cluster).await?;
-
-    if !greeting.wireguard_ports.is_empty() {
-        let encryption_check = agent_members::members::encryption::check_machine(&greeting.wireguard_ports);
-        encryption_check.await.map_err(RunError::CannotJoinEncrypted)?;
-    }
-
-    // Ask to join, with a key that the cluster is to sign.
-    let key = identity::joining_key(&config.data, &token.ca_hash)?;
-    let signing_request = pki::signing_request(&key)?;
-    let request = JoinRequest {
-        secret: token.secret.clone(),
-        name,
-        address: SocketAddr::new(node_address, config.mesh_port),
-        api_port: config.api_port,
-        signing_request,
-    };
-
-    let response = connect().await?.send_request(&request).await?;
-    let JoinResponse::Welcome { cluster, epoch, certificate, ca_certificate, member, members, .. } = response
-    else {
-        return Err(RunError::InvalidResponse("refused".into()));
-    };
-
-    let to_error = |error: serde_json::Error| RunError::InvalidResponse(error.to_string());
-    let identity = Identity {
-        cluster,
-        epoch,
-        member: serde_json::from_str(&member).map_err(to_error)?,
-        local_address,
-        network,
-        key,
-        certificate,
-        ca_certificate,
-        known: serde_json::from_str(&members).map_err(to_error)?,
-    };
-
-    // Save the identity, and start as a member.
-    agent_network::network::encryption::prepare_join(&config.data)?;
-    identity.save(&config.data)?;
-    timeout_factor::apply(&config.data, greeting.timeout_factor.unwrap_or(1));
-
-    let server = start(config, identity, OpenMode::Joining).await?;
-    identity::remove_joining_keys(&config.data);
-
-    let response = SetupResponse { warnings, ..base_response(&server.cluster) };
-    Ok((server, response))
-}
-
 /// The fields that all setup responses have.
 fn base_response(cluster: &agent_cluster::cluster::Cluster) -> SetupResponse {
     SetupResponse {
         cluster: cluster.identity.cluster.clone(),
         name: cluster.name().into(),
         address: cluster.identity.member.address.to_string(),
+        node_address: Some(address::describe(&Host::read(), cluster.identity.local_ip())),
         ..SetupResponse::default()
     }
 }

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use crate::clock::comparison::Suspicion;
 use crate::config::{Config, PublishAddresses};
 use crate::identity::Identity;
+use crate::identity::address_choice::Choice;
 use crate::identity::roster::Roster;
 use crate::mesh::{Mesh, unknown_nodes};
 use crate::store::Store;
@@ -17,6 +18,8 @@ use crate::store::Store;
 pub struct Cluster {
     pub config: Config,
     pub identity: Identity,
+    /// Which address is this node's own, as it was last saved.
+    pub address_choice: watch::Sender<Choice>,
     pub roster: Roster,
     pub mesh: Mesh,
     pub store: Store,

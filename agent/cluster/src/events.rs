@@ -132,7 +132,13 @@ impl Report {
         }
     }
 
-    fn add_to_transaction(&self, plan: TransactionBuilder, view: &View, source: &str) -> TransactionBuilder {
+    /// Makes it part of another write. `source` is the name of this node.
+    pub fn add_to_transaction(
+        &self,
+        plan: TransactionBuilder,
+        view: &View,
+        source: &str,
+    ) -> TransactionBuilder {
         let key = keys::object(Event::KIND, &self.namespace, &self.name);
         let now = duration::rfc3339(clock::agreed());
 

@@ -117,6 +117,7 @@ fn requests() -> Vec<Vec<u8>> {
         Request::Incarnation { number: 1 << 50, place: "host2 (10.0.0.2)".into() },
         Request::CheckCopy { last_start: 1 << 50, place: "host4 (10.0.0.4)".into() },
         Request::BlockChecksums { volume: text(), offset: 1 << 40, length: 1 << 25 },
+        Request::ConnectBack { ip: [10, 0, 0, 4].into() },
     ];
 
     samples.iter().map(wire::encode).collect()

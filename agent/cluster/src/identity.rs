@@ -1,7 +1,8 @@
 //! This node's identity: the files in `DATA/member`, written so that they survive a power failure.
 //!
-//! While the agent runs, only join, init, certificate renewal and key rotation write them.
+//! While the agent runs, only join, init, address changes, certificate renewal and key rotation write them.
 
+pub mod address_choice;
 pub mod credential;
 pub mod pki;
 pub mod roster;
@@ -211,6 +212,7 @@ pub fn remove_member_files(data: &Path) {
         FIRST_KEYRING_FILE,
         ENCRYPTION_FILE,
         CREATION_MARKER,
+        address_choice::FILE,
     ];
     for name in CREDENTIAL_FILES.into_iter().chain(state_files) {
         let _ = fs::remove_file(member.join(name));

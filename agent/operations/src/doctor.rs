@@ -7,6 +7,7 @@ mod encryption;
 mod layout;
 mod machine;
 mod managers;
+mod node_address;
 mod notifications;
 mod overlay;
 mod peer;
@@ -14,6 +15,8 @@ mod privacy;
 mod problems;
 mod ranges;
 mod replicated;
+mod saved_rules;
+mod selinux;
 mod tenants;
 mod test_pods;
 mod traffic;
@@ -28,7 +31,7 @@ use agent_cluster::mesh::wire::{Request, Response};
 use agent_disks::images::Images;
 use agent_disks::images::copies::report;
 use agent_members::members::lifecycle::Lifecycle;
-use agent_members::members::{address, advertised, removal, timeout_factor};
+use agent_members::members::{removal, timeout_factor};
 use agent_network::network::{FabricHandle, draining};
 use futures_util::future::join_all;
 use netfabric::Condition;
@@ -186,18 +189,25 @@ pub async fn check_node(
     }
 
     // With a wrong address, the checks of the paths would blame ports that are open.
-    if let Some(fault) = check_address(cluster).await {
+    if let Some(fault) = node_address::fault(cluster).await {
         findings.push(fault);
         return findings;
     }
 
     findings.extend(check_latency(&peers).await);
     if newcomer.is_some() {
-        findings.extend(path_findings.await.into_iter().flatten());
+        let mut path_findings = path_findings.await;
+        let mismatch = node_address::explain_paths(cluster, &peers, &mut path_findings);
+        // The new node has reported its own view in the response to the join.
+        if newcomer != Some(me) {
+            findings.extend(mismatch);
+        }
+
+        findings.extend(path_findings.into_iter().flatten());
         return findings;
     }
 
-    let (path_findings, traffic) =
+    let (mut path_findings, traffic) =
         tokio::join!(path_findings, traffic::measure(cluster, fabric, &layout, &peers));
     let has_fault =
         |findings: &Vec<Finding>| findings.iter().any(|finding| finding.is_fault && finding.topic != "clock");
@@ -206,12 +216,16 @@ pub async fn check_node(
         paths: path_findings.iter().map(has_fault).collect(),
     };
 
+    findings.extend(node_address::fallback(cluster));
+    findings.extend(node_address::explain_paths(cluster, &peers, &mut path_findings));
     findings.extend(path_findings.into_iter().flatten());
     findings.extend(encryption::examine(cluster));
     findings.extend(network_faults(fabric));
     findings.extend(images.collection_health.lock().problem().map(|text| Finding::of("images", Err(text))));
+    findings.extend(images.logins.examine().await);
     findings.extend(start_failure(cluster));
     findings.extend(blocking(apparmor::examine).await.unwrap_or_default());
+    findings.extend(machine::overlay_tracking(layout.vxlan_port).await);
     findings.extend(machine::nfs_client(&cluster.store.view()).await);
     findings.extend(privacy::examine(cluster).await);
     findings.extend(replicated::examine_node(cluster).await);
@@ -264,36 +278,6 @@ fn start_failure(cluster: &Cluster) -> Option<Finding> {
     let text = format!("this node cannot start pods: {failure}. It accepts pods again once that is repaired");
 
     Some(Finding::of("pods", Err(text)))
-}
-
-/// A fault if no interface has this node's address, or if other nodes see another than it advertises.
-async fn check_address(cluster: &Cluster) -> Option<Finding> {
-    let listed_address = cluster.identity.local_ip();
-    if listed_address.is_loopback() || address::local_addresses().contains(&listed_address) {
-        let nat_address = cluster.identity.local_address.map(|_| cluster.identity.member.address.ip());
-        let error = advertised::check_member(cluster, cluster.config.advertise_address.or(nat_address)?)
-            .await
-            .err()?;
-
-        return Some(Finding::of(
-            "address",
-            Err(format!("{error}. Correct the agent's flags, and restart it")),
-        ));
-    }
-
-    let remedy = match (address::new_address(cluster), cluster.config.address) {
-        (None, Some(_)) => "change or remove the agent's --address flag, then run 'systemctl restart skein'".into(),
-        (None, None) => "no route leads to another node, and there is no default route: repair the network, or start the agent with --address".into(),
-        (Some(new_address), _) if cluster.store.leader().is_none() => format!(
-            "it cannot record {new_address} without a quorum. If other nodes have new addresses too, run 'skein node locate ADDRESS...' with those addresses"
-        ),
-        (Some(new_address), _) => format!("it is changing to {new_address}; if this lasts, 'journalctl -u skein' says why"),
-    };
-
-    Some(Finding::of(
-        "address",
-        Err(format!("this node is listed with {listed_address}, which no interface has: {remedy}")),
-    ))
 }
 
 fn has_ingress(view: &raft_store::View) -> bool {

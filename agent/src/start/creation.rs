@@ -19,12 +19,14 @@ use agent_cores::timing;
 use agent_disks::images::copies::repair;
 use agent_disks::images::copies::report;
 use agent_members::members;
+use agent_members::members::address::host::Host;
+use agent_members::members::address::{self, selection};
 use agent_members::members::encryption::{self, phases::Setting};
 use agent_server::server::ApiServer;
 use agent_server::server::skein_api::Upload;
 use agent_storage::backups::disaster::{self, FetchedBackup};
 use api::network::{ClusterNetwork, SETTINGS_KEY};
-use api::skein_v1::ClusterRestore;
+use api::skein_v1::{AddressSelector, ClusterRestore, NodeAddress};
 use api::typed::Namespace;
 use api::{Object, duration, keys};
 use control::rebalance;
@@ -64,14 +66,18 @@ impl NewCluster {
     }
 }
 
-/// Generates a new cluster with a new CA, without saving it.
+/// Generates a new cluster with a new CA, without saving its identity.
 fn generate_cluster(
     config: &Config,
     name: Option<String>,
+    selector: Option<AddressSelector>,
     network: ClusterNetwork,
 ) -> Result<NewCluster, RunError> {
     let name = node_name(config, name)?;
-    let (address, local_address) = members::advertised::addresses(config, config.own_address()?);
+    let choice = selection::choose(config, selector.as_ref(), None)?;
+    choice.save(&config.data)?;
+
+    let (address, local_address) = members::advertised::addresses(config, choice.address);
     let mut id = [0u8; 16];
     clock::fill_random(&mut id);
 
@@ -130,6 +136,7 @@ fn generate_cluster(
 pub(super) async fn init(
     config: &Config,
     name: Option<String>,
+    selector: Option<AddressSelector>,
     network: ClusterNetwork,
     encrypt: bool,
 ) -> Result<(Arc<ApiServer>, SetupResponse), RunError> {
@@ -138,7 +145,7 @@ pub(super) async fn init(
     }
 
     let warnings = host_network::check(network, Origin::Flags).await?;
-    let new_cluster = generate_cluster(config, name, network)?;
+    let new_cluster = generate_cluster(config, name, selector, network)?;
     identity::begin_creation(&config.data, &new_cluster.identity.cluster)?;
     new_cluster.identity.save(&config.data)?;
     new_cluster.seal(config)?;
@@ -229,7 +236,7 @@ pub(super) async fn restore_cluster(
         warnings.push(OLD_PASSWORD_WARNING.into());
     }
 
-    let mut new_cluster = generate_cluster(config, name, backup.network())?;
+    let mut new_cluster = generate_cluster(config, name, None, backup.network())?;
     let mut changes = TransactionBuilder::new();
     if let KeySource::Repository(fetched_backup) = keys {
         warnings.extend(fetched_backup.restore_images(&config.data).await?);
@@ -296,7 +303,20 @@ async fn creation_response(cluster: &Cluster, recovery_key: &SealKey) -> Result<
         .map_err(|error| RunError::InvalidResponse(error.to_string()))?;
     let recovery_key = keyring::recovery_text(recovery_key).to_string();
 
-    Ok(SetupResponse { token: token.to_string(), recovery_key, ..base_response(cluster) })
+    let other_addresses = other_addresses(cluster);
+    Ok(SetupResponse { token: token.to_string(), recovery_key, other_addresses, ..base_response(cluster) })
+}
+
+/// The addresses of the other interfaces, unless the operator has chosen.
+fn other_addresses(cluster: &Cluster) -> Vec<NodeAddress> {
+    let choice = cluster.address_choice.borrow().clone();
+    if choice.pin.is_some() || cluster.config.address.is_some() {
+        return Vec::new();
+    }
+
+    let host = Host::read();
+    let others = host.usable().filter(|other| choice.interface.as_ref() != Some(&other.interface));
+    others.map(|other| address::describe(&host, other.ip)).collect()
 }
 
 /// Writes the first member, the network settings and the default namespaces.

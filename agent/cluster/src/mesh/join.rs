@@ -57,6 +57,8 @@ pub struct Greeting {
     pub is_behind_nat: bool,
     /// Not empty if the cluster encrypts pod traffic.
     pub wireguard_ports: Vec<u16>,
+    /// Whether the member knows [`wire::NO_VOTER_PREFIX`].
+    pub accepts_no_voter: bool,
 }
 
 /// A connection to a member, on which the cluster has not been asked to change anything yet.
@@ -158,6 +160,7 @@ pub async fn serve(mesh: Mesh, connection: Connection, permit: OwnedSemaphorePer
         listed_as: mesh.0.roster.get(mesh.me()).map(|member| member.address),
         is_behind_nat: mesh.0.is_behind_nat,
         wireguard_ports: mesh.0.wireguard_ports.borrow().clone(),
+        accepts_no_voter: true,
     };
 
     let receive_request = async {

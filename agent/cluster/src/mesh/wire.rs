@@ -2,7 +2,7 @@
 //!
 //! For compatibility, these types may only gain variants, at the end. Names are not encoded, but order is.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use agent_cores::{fitness::Progress, liveness::ProbeResult};
 use bincode::{Decode, Encode};
@@ -155,6 +155,8 @@ pub enum Request {
     CheckCopy { last_start: u64, place: String },
     /// To the secondary of a replicated volume: read these bytes of its copy. From cluster version 7 on.
     BlockChecksums { volume: String, offset: u64, length: u64 },
+    /// Connect to the sender's API port at this address. Answered by `Reached`. From cluster version 7 on.
+    ConnectBack { ip: IpAddr },
 }
 
 /// What an operator wants done with the cluster's keys (`crate::keyring::rotation`).
@@ -332,6 +334,9 @@ pub struct JoinRequest {
     /// PEM.
     pub signing_request: String,
 }
+
+/// Precedes the secret of a node that must never vote. An older leader thus refuses the join, and cannot ignore the option.
+pub const NO_VOTER_PREFIX: &str = "no-voter:";
 
 /// Everything that a node needs to become a member.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

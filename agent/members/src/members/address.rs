@@ -1,25 +1,39 @@
-//! Detects a change of this node's IP address, updates the member list and restarts the agent.
+//! The driver of [`policy`]: records a change of this node's IP address in the member list, and restarts the agent.
 //!
-//! An address is kept for as long as the machine still has it. Behind NAT that applies to the local
-//! address, and the advertised one changes only with the agent's flag.
+//! Behind NAT the policy applies to the local address, and the advertised one changes only with the agent's flag.
 
-use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+pub mod host;
+pub mod mismatch;
+pub mod policy;
+pub mod selection;
+pub mod witnesses;
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use agent_cluster::clock;
 use agent_cluster::cluster::Cluster;
+use agent_cluster::events::Report;
+use agent_cluster::identity::address_choice::Choice;
 use agent_cluster::identity::credential::Credential;
 use agent_cluster::identity::roster::Member;
 use agent_cluster::identity::{Identity, IdentityError, roster};
 use agent_cluster::restart::restart_soon;
-use agent_cluster::store::{TransactError, TransactionBuilder};
+use agent_cluster::store::{self, TransactError, TransactionBuilder};
+use api::skein_v1::{AddressSelector, NodeAddress};
+use api::typed::Node;
 use netfabric::AddressChanges;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::MissedTickBehavior;
 use tracing::{info, warn};
 
 use crate::members::advertised::{self, AddressError};
+use host::Host;
+pub use host::{local_addresses, source_address};
+use policy::{Absence, Cause, Decision, Obstacle, Situation};
+use selection::SelectionError;
+use witnesses::Proof;
 
 /// Interval between checks of this machine's addresses.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -30,13 +44,24 @@ const DEFAULT_ROUTE_PROBE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new
 /// The delay after a failed attempt.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 
+/// Allows one change at a time. It is closed once the process is about to restart.
+static CHANGES: Semaphore = Semaphore::const_new(1);
+
 /// The new address could not be recorded.
 #[derive(Debug, thiserror::Error)]
-enum MoveError {
+pub enum MoveError {
     #[error("another machine on the network also has {0}")]
     AddressInUse(IpAddr),
+    #[error(
+        "no other node reaches this one at {0}: check that they are running, and the routes and firewalls of that network"
+    )]
+    Unreached(SocketAddr),
     #[error("this node is not on the member list")]
     Unlisted,
+    #[error("this machine's addresses have changed meanwhile: try again")]
+    Outdated,
+    #[error(transparent)]
+    Selection(#[from] SelectionError),
     #[error(transparent)]
     Advertised(#[from] AddressError),
     #[error(transparent)]
@@ -47,9 +72,9 @@ enum MoveError {
 
 /// A node's address on the member list, and the one on its interface. They differ behind NAT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Addresses {
-    pub listed: IpAddr,
-    pub local: IpAddr,
+struct Addresses {
+    listed: IpAddr,
+    local: IpAddr,
 }
 
 impl std::fmt::Display for Addresses {
@@ -67,42 +92,37 @@ impl Addresses {
         Addresses { listed: identity.member.address.ip(), local: identity.local_ip() }
     }
 
-    /// The addresses after a move to `local`, given the agent's flag and the machine's addresses.
-    fn after_move(
-        self,
-        local: IpAddr,
-        advertise: Option<IpAddr>,
-        local_addresses: &BTreeSet<IpAddr>,
-    ) -> Addresses {
-        let advertised = Some(self.listed).filter(|listed| *listed != self.local);
-        match advertise.or(advertised) {
-            Some(listed) if local_addresses.contains(&listed) => Addresses { listed, local: listed },
-            listed => Addresses { listed: listed.unwrap_or(local), local },
-        }
+    /// The agent's `--advertise-address`, or an earlier one.
+    fn advertised(self, flag: Option<IpAddr>) -> Option<IpAddr> {
+        flag.or((self.listed != self.local).then_some(self.listed))
+    }
+
+    fn after_move(self, local: IpAddr, flag: Option<IpAddr>) -> Addresses {
+        Addresses { listed: self.advertised(flag).unwrap_or(local), local }
     }
 }
 
 /// Runs for as long as the process does.
 pub async fn run(cluster: Arc<Cluster>, credential: Credential) {
-    let listed = Addresses::of(&cluster.identity);
     let changes =
         AddressChanges::open().inspect_err(|error| warn!(%error, "cannot watch this node's addresses"));
     let mut checks = tokio::time::interval(CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
-    let mut previous = None;
+    let mut absence = Absence::default();
+    let mut previous = Decision::Stay;
     loop {
         let is_periodic_check = tokio::select! {
             _ = checks.tick() => true,
             Some(()) = async { changes.as_ref().ok()?.next().await; Some(()) } => false,
         };
+        let Ok(permit) = CHANGES.acquire().await else { return };
 
-        let next = new_address(&cluster);
-        if std::mem::replace(&mut previous, next) != next {
-            // A connection follows only the end that dialled it. Without new ones, this node would be declared dead.
-            if next.is_some() {
-                cluster.mesh.reconnect();
-            }
+        let situation = observe(&cluster);
+        let missing_for = absence.measure(clock::millis(), &situation);
+        let decision = situation.decide(missing_for);
+        if std::mem::replace(&mut previous, decision) != decision {
+            announce(&cluster, decision);
 
             // Wait for the same result again, because an interface can pass through several addresses while it is
             // being configured.
@@ -115,83 +135,187 @@ pub async fn run(cluster: Arc<Cluster>, credential: Credential) {
         }
 
         cluster.mesh.share_hints();
-        let Some(new) = next else { continue };
+        let (local, cause) = match decision {
+            Decision::Wait(_) => continue,
+            // Only the advertised address can differ.
+            Decision::Stay => (situation.current, Cause::Flag),
+            Decision::Move(local, cause) => (local, cause),
+        };
 
-        match switch_address(&cluster, &credential, new).await {
-            Ok(()) => {
-                info!(old = %listed, %new, "this node's address changed and the member list is updated: restarting the agent");
-                restart_soon(|| {});
-                return;
-            }
-            Err(error) => {
-                warn!(old = %listed, %new, %error, "this node's address changed, but the member list could not be updated yet");
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
+        let change = Change { local, cause, choice: situation.choice_after(decision) };
+        let is_wanted = || observe(&cluster).decide(missing_for) == decision;
+        if let Err(error) = apply(&cluster, &credential, change, is_wanted, permit).await {
+            warn!(old = %situation.current, new = %local, %error, "this node's address could not be updated yet");
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
 
-/// The addresses that this node should have, if it has others.
-pub fn new_address(cluster: &Cluster) -> Option<Addresses> {
-    let peers = cluster.roster.all().into_iter().filter(|member| member.node_id() != cluster.me());
-    let peers = peers.map(|member| cluster.mesh.address_hint(member.node_id()).unwrap_or(member.address));
-    let old = Addresses::of(&cluster.identity);
-    let machine_addresses = local_addresses();
-    let local = choose_address(
-        old.local,
-        cluster.config.address,
-        &machine_addresses,
-        peers.chain([DEFAULT_ROUTE_PROBE]),
-    );
+/// The inputs of the policy.
+pub fn observe(cluster: &Cluster) -> Situation {
+    let addresses = Addresses::of(&cluster.identity);
+    let choice = cluster.address_choice.borrow().clone();
+    let host = Host::read();
 
-    let new =
-        old.after_move(local.unwrap_or(old.local), cluster.config.advertise_address, &machine_addresses);
-    (new != old).then_some(new)
+    // Without NAT, the advertised address is the local one.
+    let advertised = addresses.advertised(cluster.config.advertise_address);
+    let advertised = advertised.filter(|ip| *ip == addresses.local || host.find(*ip).is_some());
+    let configured = advertised.or(cluster.config.address);
+
+    // Each route takes a socket, and the usual case needs none.
+    let is_settled = choice.address == addresses.local && host.find(choice.address).is_some();
+    let sources = if is_settled { Vec::new() } else { route_sources(cluster) };
+
+    Situation { choice, current: addresses.local, configured, host, sources }
 }
 
-/// The address that should replace the local one, if any: the configured one, or else the first with a route
-/// to one of `peers`.
-fn choose_address(
-    current: IpAddr,
-    configured: Option<IpAddr>,
-    local_addresses: &BTreeSet<IpAddr>,
-    mut peers: impl Iterator<Item = SocketAddr>,
-) -> Option<IpAddr> {
-    match configured {
-        Some(configured) => (configured != current).then_some(configured),
-        None if local_addresses.contains(&current) => None,
-        None => peers.find_map(source_address).filter(|address| local_addresses.contains(address)),
+fn route_sources(cluster: &Cluster) -> Vec<IpAddr> {
+    let peers = cluster.roster.all().into_iter().filter(|member| member.node_id() != cluster.me());
+    let peers = peers.map(|member| cluster.mesh.address_hint(member.node_id()).unwrap_or(member.address));
+    peers.chain([DEFAULT_ROUTE_PROBE]).filter_map(source_address).collect()
+}
+
+/// Reacts to a decision that differs from the last one.
+fn announce(cluster: &Cluster, decision: Decision) {
+    if let Decision::Wait(obstacle) = decision {
+        warn!("{}", explain(cluster.identity.local_ip(), obstacle));
+    }
+
+    // A connection follows only the end that dialled it. Without new ones, this node would be declared dead.
+    if matches!(decision, Decision::Stay | Decision::Move(..) | Decision::Wait(Obstacle::Delay(_))) {
+        cluster.mesh.reconnect();
     }
 }
 
-/// The source address that this machine would use to reach `address`.
-pub fn source_address(address: SocketAddr) -> Option<IpAddr> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    socket.connect(address).ok()?;
-    socket.local_addr().ok().map(|local| local.ip())
+/// Why a node waits for a missing address, and what an operator can do.
+pub fn explain(current: IpAddr, obstacle: Obstacle) -> String {
+    let reason = match obstacle {
+        Obstacle::Flag(ip) => {
+            return format!(
+                "no interface has {ip}: restore it, or change or remove the agent's --address or --advertise-address flag, then run 'systemctl restart skein'"
+            );
+        }
+        Obstacle::Pinned => "it was chosen explicitly".into(),
+        Obstacle::Tunnel => "a node does not leave a tunnel by itself".into(),
+        Obstacle::OtherKind => "a node does not move to a public address or into a tunnel by itself".into(),
+        Obstacle::NoRoute => "no route leads to another node, and there is no default route".into(),
+        Obstacle::Delay(ip) => {
+            format!("after ten minutes it takes {ip}, unless no other node reaches it there")
+        }
+    };
+
+    format!(
+        "this node is listed with {current}, which no interface has: {reason}. Restore the address, or choose another with 'skein node set-address'"
+    )
 }
 
-/// The addresses of all interfaces except loopback and skein's own.
-pub fn local_addresses() -> BTreeSet<IpAddr> {
-    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let candidates = interfaces.filter(|interface| {
-        interface.interface_name != "lo" && !netfabric::is_our_link(&interface.interface_name)
-    });
-    candidates
-        .filter_map(|interface| {
-            let address = interface.address?;
-            let v4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
-            v4.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))
-        })
-        .collect()
+/// Makes an address this node's own. Without a selector, that is the one in use, and it is not pinned.
+pub async fn set(
+    cluster: &Cluster,
+    credential: &Credential,
+    selector: Option<AddressSelector>,
+) -> Result<NodeAddress, MoveError> {
+    let permit = CHANGES.acquire().await.map_err(|_| MoveError::Outdated)?;
+    let Situation { host, current, configured, .. } = observe(cluster);
+
+    let choice = match (selector, configured) {
+        (Some(selector), _) => selection::select(&host, &selector, configured)?,
+        (None, Some(configured)) => return Err(SelectionError::Conflict(configured).into()),
+        (None, None) if host.find(current).is_some() => policy::record(&host, current, None),
+        (None, None) => Choice { pin: None, ..cluster.address_choice.borrow().clone() },
+    };
+
+    let local = if choice.pin.is_some() { choice.address } else { current };
+    let is_wanted = || Host::read().find(local).is_some();
+    apply(cluster, credential, Change { local, cause: Cause::Command, choice }, is_wanted, permit).await?;
+
+    Ok(describe(&host, local))
 }
 
-/// Writes the new address into the member list, then into the identity.
-async fn switch_address(cluster: &Cluster, credential: &Credential, new: Addresses) -> Result<(), MoveError> {
+/// This node's address, as commands show it.
+pub fn describe(host: &Host, ip: IpAddr) -> NodeAddress {
+    NodeAddress { ip, interface: host.find(ip).map(|address| address.interface.clone()) }
+}
+
+/// The local address to use, which may be the current one, and what to remember about it.
+struct Change {
+    local: IpAddr,
+    cause: Cause,
+    choice: Choice,
+}
+
+/// Writes the member list, the choice and the identity, in this order. After an interruption, the next check
+/// completes the move or restores the member list.
+async fn apply(
+    cluster: &Cluster,
+    credential: &Credential,
+    Change { local, cause, choice }: Change,
+    is_wanted: impl Fn() -> bool,
+    _permit: SemaphorePermit<'static>,
+) -> Result<(), MoveError> {
     let old = Addresses::of(&cluster.identity);
+    let new = old.after_move(local, cluster.config.advertise_address);
+    if new == old {
+        restore_record(cluster).await?;
+        return remember(cluster, choice).await;
+    }
+
+    // The checks and the write can each take seconds, in which the old address may return.
+    let check_wanted = || if is_wanted() { Ok(()) } else { Err(MoveError::Outdated) };
+    check_move(cluster, old, new, cause).await?;
+    check_wanted()?;
+    let member = write_record(cluster, old, new, cause).await?;
+    check_wanted()?;
+
+    remember(cluster, choice).await?;
+    let identity = Identity {
+        member,
+        local_address: Some(new.local).filter(|local| *local != new.listed),
+        certificate: credential.certificate(),
+        ca_certificate: credential.roots().to_string(),
+        known: cluster.roster.all(),
+        ..cluster.identity.clone()
+    };
+    identity.save(&cluster.config.data)?;
+
+    info!(%old, %new, ?cause, "this node's address changed and the member list is updated: restarting the agent");
+    CHANGES.close();
+    restart_soon(|| {});
+    Ok(())
+}
+
+async fn remember(cluster: &Cluster, choice: Choice) -> Result<(), MoveError> {
+    if *cluster.address_choice.borrow() == choice {
+        return Ok(());
+    }
+
+    let data = cluster.config.data.clone();
+    let saved = clock::blocking(move || choice.save(&data).map(|()| choice)).await;
+    let saved = saved
+        .map_err(|error| IdentityError::File { path: cluster.config.data.clone(), cause: error.into() })?;
+
+    cluster.address_choice.send_replace(saved?);
+    Ok(())
+}
+
+async fn check_move(
+    cluster: &Cluster,
+    old: Addresses,
+    new: Addresses,
+    cause: Cause,
+) -> Result<(), MoveError> {
     // A wrong flag would cut this node off from the overlay.
     if new.listed != old.listed && cluster.config.advertise_address.is_some() {
         advertised::check_member(cluster, new.listed).await?;
+    }
+
+    let is_confirmed = match cause {
+        Cause::Fallback | Cause::Substitute => witnesses::confirm(cluster, new.listed, Proof::BothWays).await,
+        Cause::Command => witnesses::confirm(cluster, new.listed, Proof::Inbound).await,
+        Cause::Flag | Cause::Lease | Cause::Return => true,
+    };
+    if !is_confirmed {
+        return Err(MoveError::Unreached(SocketAddr::new(new.listed, cluster.identity.member.api_port)));
     }
 
     // The member list cannot tell: after two nodes swap addresses, each is listed with the other's.
@@ -202,30 +326,60 @@ async fn switch_address(cluster: &Cluster, credential: &Credential, new: Address
         return Err(MoveError::AddressInUse(new.local));
     }
 
-    let view = cluster.store.view();
-    let members = roster::read_members(&view);
-    let key = roster::key(cluster.name());
-    let member = members.iter().find(|member| member.node_id() == cluster.me()).ok_or(MoveError::Unlisted)?;
-    let revision = view.get(key.as_bytes()).ok_or(MoveError::Unlisted)?.mod_revision();
+    Ok(())
+}
 
-    let updated_member =
-        Member { address: SocketAddr::new(new.listed, member.address.port()), ..member.clone() };
-    if updated_member != *member {
-        let record = serde_json::to_vec(&updated_member).unwrap_or_default();
-        let plan = TransactionBuilder::new().expect_revision(&key, revision.0).put(&key, record);
-        cluster.store.transact(plan.build(), None).await?;
+/// Undoes the write of an abandoned move, which may commit long after it has timed out.
+async fn restore_record(cluster: &Cluster) -> Result<(), MoveError> {
+    let own = Addresses::of(&cluster.identity);
+    if cluster.roster.get(cluster.me()).is_none_or(|member| member.address.ip() == own.listed) {
+        return Ok(());
     }
 
-    let identity = Identity {
-        member: updated_member,
-        local_address: Some(new.local).filter(|local| *local != new.listed),
-        certificate: credential.certificate(),
-        ca_certificate: credential.roots().to_string(),
-        known: cluster.roster.all(),
-        ..cluster.identity.clone()
-    };
+    // Right after a move, the local state may still have the old address.
+    let Some(view) = cluster.store.linearizable_view().await else { return Ok(()) };
+    let member: Option<Member> = store::get_json(&view, &roster::key(cluster.name()));
+    if let Some(listed) = member.map(|member| member.address.ip()).filter(|listed| *listed != own.listed) {
+        write_record(cluster, Addresses { listed, local: listed }, own, Cause::Return).await?;
+    }
 
-    Ok(identity.save(&cluster.config.data)?)
+    Ok(())
+}
+
+/// Writes the address into the member list, together with its event.
+async fn write_record(
+    cluster: &Cluster,
+    old: Addresses,
+    new: Addresses,
+    cause: Cause,
+) -> Result<Member, MoveError> {
+    let view = cluster.store.view();
+    let key = roster::key(cluster.name());
+    let member: Option<Member> = store::get_json(&view, &key);
+    let member = member.filter(|member| member.node_id() == cluster.me()).ok_or(MoveError::Unlisted)?;
+
+    let message = format!("The node moved from {old} to {new}, because {}", cause.explanation());
+    let report = if cause.is_temporary() { Report::warning } else { Report::normal };
+    let node = store::get(&view, Node::KIND, "", cluster.name());
+    let event = node.map(|node| report(Node::KIND, &node, "AddressChanged", &message));
+
+    let updated = Member { address: SocketAddr::new(new.listed, member.address.port()), ..member.clone() };
+    if updated != member {
+        let record = serde_json::to_vec(&updated).unwrap_or_default();
+        let mut plan =
+            TransactionBuilder::new().expect_unchanged(&key, view.get(key.as_bytes())).put(&key, record);
+        if let Some(event) = event {
+            plan = event.add_to_transaction(plan, &view, cluster.name());
+        }
+        cluster.store.transact(plan.build(), None).await?;
+    } else if old.listed == new.listed
+        && let Some(event) = event
+    {
+        // A move behind NAT needs no quorum.
+        event.send(cluster).await;
+    }
+
+    Ok(updated)
 }
 
 #[cfg(test)]
@@ -236,35 +390,10 @@ mod tests {
     fn an_advertised_address_is_kept_until_the_flag_names_another() {
         let [old, new, public, other] = [1, 2, 3, 4].map(|last| IpAddr::from([192, 0, 2, last]));
         let at = |listed, local| Addresses { listed, local };
-        let available = BTreeSet::from([new]);
-        assert_eq!(at(old, old).after_move(new, None, &available), at(new, new));
-        assert_eq!(at(public, old).after_move(new, None, &available), at(public, new));
-        assert_eq!(at(public, new).after_move(new, Some(other), &available), at(other, new));
-        assert_eq!(at(new, new).after_move(new, Some(public), &available), at(public, new));
-        assert_eq!(at(public, new).after_move(new, Some(new), &available), at(new, new));
-    }
-
-    #[test]
-    fn an_address_is_replaced_only_by_a_local_one_that_reaches_the_others() {
-        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
-        let others = || ["127.0.0.1:7443".parse().unwrap()].into_iter();
-        let old = ip("10.0.0.1");
-        let new = ip("127.0.0.1");
-        assert_eq!(
-            choose_address(old, None, &[old, new].into(), others()),
-            None,
-            "the old address still exists"
-        );
-
-        assert_eq!(choose_address(old, None, &[new].into(), others()), Some(new));
-        assert_eq!(choose_address(old, None, &[].into(), others()), None, "no network interface is up");
-        assert_eq!(choose_address(old, None, &[new].into(), [].into_iter()), None);
-        assert_eq!(
-            choose_address(old, Some(old), &[new].into(), others()),
-            None,
-            "the configured address wins"
-        );
-
-        assert_eq!(choose_address(old, Some(new), &[old].into(), others()), Some(new));
+        assert_eq!(at(old, old).after_move(new, None), at(new, new));
+        assert_eq!(at(public, old).after_move(new, None), at(public, new));
+        assert_eq!(at(public, new).after_move(new, Some(other)), at(other, new));
+        assert_eq!(at(new, new).after_move(new, Some(public)), at(public, new));
+        assert_eq!(at(public, new).after_move(new, Some(new)), at(new, new));
     }
 }

@@ -13,7 +13,7 @@ use agent_cluster::keyring::data_keys::KeyAccess;
 use agent_cluster::keyring::rotation::{self, ROTATION_KEY};
 use agent_cluster::keyring::signing::{self, SignError};
 use agent_cluster::keyring::trust::Trust;
-use agent_cluster::mesh::wire::{JoinRequest, JoinResponse};
+use agent_cluster::mesh::wire::{JoinRequest, JoinResponse, NO_VOTER_PREFIX};
 use agent_cluster::store::{self, Attempts, Store, TransactError, TransactionBuilder, read_object};
 use agent_cores::timing;
 use api::network::ClusterNetwork;
@@ -52,6 +52,14 @@ pub enum JoinError {
         "an earlier join already registered this machine as \"{0}\": join with --name {0}, or run 'skein node rm {0}' and create a new token"
     )]
     KnownAs(String),
+    #[error(
+        "an earlier join already registered this machine without --no-voter: run 'skein node rm {0}' and create a new token"
+    )]
+    MayVote(String),
+    #[error(
+        "some nodes are too old for 'skein join --no-voter': omit the flag, and use a token from 'skein token create --no-voter'"
+    )]
+    NoVoterUnsupported,
     #[error("invalid node name \"{0}\": use only lowercase letters, digits, '-' and '.'")]
     BadName(String),
     #[error(
@@ -105,8 +113,9 @@ pub(super) fn authority_hash(cluster: &Cluster, view: &View) -> Result<[u8; 32],
 /// Admits a node. Runs only on the leader.
 pub async fn join(keyring: &KeyAccess, request: &JoinRequest) -> Result<JoinResponse, JoinError> {
     let cluster = &keyring.cluster;
+    let non_voter_secret = request.secret.strip_prefix(NO_VOTER_PREFIX);
     // Only the secret's hash is needed here.
-    let token = Token { ca_hash: [0; 32], secret: request.secret.clone() };
+    let token = Token { ca_hash: [0; 32], secret: non_voter_secret.unwrap_or(&request.secret).into() };
     let view = cluster.store.linearizable_view().await.ok_or(TransactError::NoLeader)?;
     let token_key = format!("{JOIN_TOKEN_PREFIX}{}", token.secret_hash());
     let record = token_record(&view, &token_key).ok_or(JoinError::Token)?;
@@ -118,8 +127,11 @@ pub async fn join(keyring: &KeyAccess, request: &JoinRequest) -> Result<JoinResp
     let authority = signing::authority(keyring)?;
     let certificate = signing::sign_for_cluster(&authority, request, cluster)?;
     let hash = pki::key_hash(&pki::certificate_der(&certificate)?)?;
-    let member =
-        add_member(&cluster.store, cluster.network(), request, hash, (&token_key, record.no_voter)).await?;
+    let no_voter = record.no_voter || non_voter_secret.is_some();
+    let member = add_member(&cluster.store, cluster.network(), request, hash, (&token_key, no_voter)).await?;
+    if non_voter_secret.is_some() && !member.no_voter {
+        return Err(JoinError::MayVote(member.name));
+    }
 
     let view = cluster.store.view();
     let mut members = read_members(&view);

@@ -7,7 +7,9 @@ use agent_cluster::keyring::keeper::{self, KeeperError};
 use agent_cluster::keyring::rotation::{self, RotationError};
 use agent_cluster::keyring::signing;
 use agent_cluster::keyring::{KEYRING_KEY, public_key_from_hex};
-use agent_cluster::mesh::wire::{JoinRequest, JoinResponse, Request, Response, RotationOrder};
+use agent_cluster::mesh::wire::{
+    JoinRequest, JoinResponse, NO_VOTER_PREFIX, Request, Response, RotationOrder,
+};
 use agent_cores::timing;
 use raft_store::{Epoch, NodeId, Supported};
 
@@ -123,8 +125,12 @@ pub async fn sign(keyring: &KeyAccess, request: Request) -> Result<Credential, S
 /// Handles a join request on any node by passing it to the leader.
 pub async fn admit(keyring: &KeyAccess, request: &JoinRequest, supported: Supported) -> JoinResponse {
     // The version never decreases. If it increases right now, the new node's replica stops with an error.
-    if let Some(why) = versions::incompatibility(keyring.cluster.store.view().version(), supported) {
+    let version = keyring.cluster.store.view().version();
+    if let Some(why) = versions::incompatibility(version, supported) {
         return JoinResponse::Refused(why);
+    }
+    if request.secret.starts_with(NO_VOTER_PREFIX) && version < control::features::RELEASE_0_4 {
+        return JoinResponse::Refused(join::JoinError::NoVoterUnsupported.to_string());
     }
 
     match send(keyring, Request::Enrol(request.clone())).await {

@@ -16,6 +16,7 @@ use agent_cluster::mesh::{Class, Incoming};
 use agent_cores::liveness::ProbeResult;
 use agent_cores::{membership, timing};
 use agent_disks::images::{Images, parse_digest};
+use agent_members::members::address::witnesses;
 use agent_members::members::gossip::GossipRequest;
 use agent_members::members::incarnations::Incarnations;
 use agent_members::members::probe::Pings;
@@ -262,6 +263,7 @@ async fn handle(
         Request::BlockChecksums { volume, offset, length } => {
             checksums::serve(cluster, from, &volume, checksums::Range { offset, length }).await
         }
+        Request::ConnectBack { ip } => witnesses::connect_back(cluster, from, ip).await,
         Request::MoveProgress { id } => peers.mover.progress(&id),
         Request::Backup(job) => return peers.backups.serve_job(&job, send).await,
         Request::BackupDirectory => return peers.backups.serve_directory(send, receive).await,

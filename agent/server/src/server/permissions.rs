@@ -205,6 +205,7 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         | Endpoint::Unlock
         | Endpoint::GetRotation
         | Endpoint::Rotate
+        | Endpoint::SetNodeAddress
         | Endpoint::Build
         | Endpoint::PlanBuild
         | Endpoint::SearchBackups => Attributes::everything(),

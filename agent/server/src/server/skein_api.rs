@@ -79,6 +79,7 @@ fn is_root_only(endpoint: Endpoint<'_>) -> bool {
             | Endpoint::Unlock
             | Endpoint::GetRotation
             | Endpoint::Rotate
+            | Endpoint::SetNodeAddress
             // A build reads a directory of this node.
             | Endpoint::Build
             | Endpoint::PlanBuild
@@ -166,6 +167,9 @@ async fn dispatch(
         }
         Endpoint::ConfirmDead => {
             http::reply(200, &EvictionResumed { was_paused: nodes::confirm_dead(&cluster.store).await? })
+        }
+        Endpoint::SetNodeAddress => {
+            nodes::set_address(cluster, &server.credential, read_json(request).await?).await
         }
         Endpoint::Locate(address) => nodes::locate(cluster, address).await,
 

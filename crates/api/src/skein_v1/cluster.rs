@@ -286,6 +286,54 @@ pub struct InitRequest {
     pub timeout_factor: Option<u32>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub encrypt: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node_address: Option<AddressSelector>,
+}
+
+/// Response of `GET init`.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct SetupSupport {
+    /// Whether the agent reads `nodeAddress` and `noVoter`. Those before 0.4.0 ignore them.
+    pub node_options: bool,
+}
+
+/// An operator's choice of a node's own address.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum AddressSelector {
+    Address(std::net::IpAddr),
+    Interface(String),
+}
+
+impl From<&str> for AddressSelector {
+    fn from(text: &str) -> AddressSelector {
+        text.parse().map_or_else(|_| AddressSelector::Interface(text.into()), AddressSelector::Address)
+    }
+}
+
+/// Request of `PUT node-address`.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SetNodeAddress {
+    /// If absent, the node keeps the address in use, as if it had chosen it itself.
+    pub selector: Option<AddressSelector>,
+}
+
+/// A local address of a node. Response of `PUT node-address`.
+#[derive(Serialize, Deserialize)]
+pub struct NodeAddress {
+    pub ip: std::net::IpAddr,
+    pub interface: Option<String>,
+}
+
+impl std::fmt::Display for NodeAddress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.interface {
+            Some(interface) => write!(f, "{} on {interface}", self.ip),
+            None => write!(f, "{}", self.ip),
+        }
+    }
 }
 
 /// Request and response of `PUT timeout-factor`.
@@ -306,6 +354,10 @@ pub struct JoinRequest {
     pub name: Option<String>,
     #[serde(rename = "advertiseAddress", skip_serializing_if = "Option::is_none")]
     pub advertise_address: Option<std::net::IpAddr>,
+    #[serde(rename = "nodeAddress", skip_serializing_if = "Option::is_none")]
+    pub node_address: Option<AddressSelector>,
+    #[serde(rename = "noVoter", skip_serializing_if = "std::ops::Not::not")]
+    pub no_voter: bool,
 }
 
 /// Response of `POST init`, `join` and `restore`. `Images` is as in [`ClusterStatus`].
@@ -315,7 +367,12 @@ pub struct SetupResponse<Images> {
     pub cluster: String,
     pub name: String,
     pub address: String,
-    /// This machine's routes that overlap the cluster's ranges.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node_address: Option<NodeAddress>,
+    /// Those of the other interfaces, if a new cluster's first node has chosen by itself.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub other_addresses: Vec<NodeAddress>,
+    /// Such as this machine's routes that overlap the cluster's ranges.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// Not sent by `join`.

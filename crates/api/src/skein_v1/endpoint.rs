@@ -107,6 +107,8 @@ endpoints! {
     RemoveNode(name) = DELETE ["nodes", name];
     ConfirmDead = POST ["nodes", "confirm-dead"];
     Locate(address) = POST ["locate", address];
+    /// Changes the address of the node that serves the request.
+    SetNodeAddress = PUT ["node-address"];
 
     // Diagnosis.
     AllProblems = GET ["problems"];

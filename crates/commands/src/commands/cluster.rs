@@ -14,6 +14,7 @@ mod failover;
 mod image_retention;
 pub(crate) mod kubeconfig;
 mod node;
+mod node_address;
 pub(crate) mod notifications;
 pub(crate) mod rebalance;
 pub(crate) mod recovery;
@@ -30,8 +31,8 @@ use std::process::ExitCode;
 use api::members::parse_address;
 use api::skein_v1::copies::ImageHealth;
 use api::skein_v1::{
-    self, Endpoint, InitRequest, JoinRequest, JoinToken, JoinTokenInfo, RecoveryKey, TimeoutFactor,
-    VoterCount,
+    self, Endpoint, InitRequest, JoinRequest, JoinToken, JoinTokenInfo, RecoveryKey, SetupSupport,
+    TimeoutFactor, VoterCount,
 };
 use clap::{Args, Subcommand};
 use serde_json::Value;
@@ -42,6 +43,7 @@ use crate::commands::listing::ListOutput;
 use crate::output;
 pub use drain::{Drain, NodeNames};
 pub use node::Node;
+use node_address::AddressFlags;
 use status::member_table;
 pub use status::status;
 
@@ -60,6 +62,8 @@ pub struct Init {
     /// Node name [default: the hostname].
     #[arg(long)]
     name: Option<String>,
+    #[command(flatten)]
+    own_address: AddressFlags,
     /// Address range of pods, /8 to /24. Each node gets a /24 of it. Cannot be changed later [default: 10.42.0.0/16].
     #[arg(long, value_name = "CIDR", aliases = ["cluster-cidr", "pod-network-cidr"])]
     pod_cidr: Option<String>,
@@ -82,8 +86,16 @@ pub struct Init {
 
 impl Init {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let Init { name, pod_cidr, service_cidr, vxlan_port, advertise_address, timeout_factor, encrypt } =
-            self;
+        let Init {
+            name,
+            own_address,
+            pod_cidr,
+            service_cidr,
+            vxlan_port,
+            advertise_address,
+            timeout_factor,
+            encrypt,
+        } = self;
         if encrypt {
             require_new_agent(client, "--encrypt").await?;
         }
@@ -94,6 +106,11 @@ impl Init {
             require_new_agent(client, "--advertise-address and --timeout-factor").await?;
         }
 
+        let node_address = own_address.selector();
+        if node_address.is_some() {
+            require_node_options(client, "--address and --interface").await?;
+        }
+
         let request = InitRequest {
             name,
             pod_cidr,
@@ -102,6 +119,7 @@ impl Init {
             advertise_address,
             timeout_factor,
             encrypt,
+            node_address,
         };
         print_created(&client.post(&Endpoint::Init.path(), &request).await?);
 
@@ -114,22 +132,35 @@ impl Init {
 /// An older agent would ignore these flags. It answers the route like any that needs a cluster.
 async fn require_new_agent(client: &Client, flags: &str) -> Result<(), CommandError> {
     if client.get(&Endpoint::CheckUnjoined.path()).await.is_err_and(|error| error.code() == Some(503)) {
-        Err(CommandError::Failed(format!(
-            "the running agent is too old for {flags}: restart it with this binary ('systemctl restart skein')"
-        )))
+        Err(old_agent_error(flags))
     } else {
         Ok(())
     }
 }
 
-pub fn print_created(
-    SetupResponse { cluster, name, address, token, recovery_key, warnings, .. }: &SetupResponse,
-) {
+/// Like [`require_new_agent`], for the flags of 0.4.0.
+async fn require_node_options(client: &Client, flags: &str) -> Result<(), CommandError> {
+    match client.fetch(&Endpoint::CheckUnjoined.path()).await {
+        Ok(SetupSupport { node_options: true }) => Ok(()),
+        Ok(_) => Err(old_agent_error(flags)),
+        Err(_) => require_new_agent(client, flags).await,
+    }
+}
+
+fn old_agent_error(flags: &str) -> CommandError {
+    CommandError::Failed(format!(
+        "the running agent is too old for {flags}: restart it with this binary ('systemctl restart skein')"
+    ))
+}
+
+pub fn print_created(response: &SetupResponse) {
+    let SetupResponse { cluster, name, address, token, recovery_key, warnings, .. } = response;
     for warning in warnings.iter() {
         output::warn(warning);
     }
 
     println!("Cluster {cluster} created; this machine is its first node, \"{name}\".");
+    node_address::print_choice(response);
     print_join(address, token);
     print_recovery_key(recovery_key);
 }
@@ -162,6 +193,11 @@ pub struct Join {
     /// IP address at which other nodes reach this one through 1:1 NAT, such as a cloud server's public address.
     #[arg(long, value_name = "IP", aliases = ["node-external-ip", "advertise-addr"])]
     advertise_address: Option<IpAddr>,
+    #[command(flatten)]
+    own_address: AddressFlags,
+    /// This node never becomes a voter, whatever the token allows.
+    #[arg(long)]
+    no_voter: bool,
 }
 
 impl Join {
@@ -178,14 +214,28 @@ impl Join {
             require_new_agent(client, "--advertise-address").await?;
         }
 
-        let request = JoinRequest { address, token: token.trim().into(), name: self.name, advertise_address };
-        let SetupResponse { cluster, name, warnings, .. } =
-            client.post(&Endpoint::Join.path(), &request).await?;
+        let node_address = self.own_address.selector();
+        let no_voter = self.no_voter;
+        if node_address.is_some() || no_voter {
+            require_node_options(client, "--address, --interface and --no-voter").await?;
+        }
+
+        let request = JoinRequest {
+            address,
+            token: token.trim().into(),
+            name: self.name,
+            advertise_address,
+            node_address,
+            no_voter,
+        };
+        let response: SetupResponse = client.post(&Endpoint::Join.path(), &request).await?;
+        let SetupResponse { cluster, name, warnings, .. } = &response;
         for warning in warnings.iter() {
             output::warn(warning);
         }
 
         println!("Joined cluster {cluster} as \"{name}\".");
+        node_address::print_choice(&response);
         doctor::warn_after_joining(client).await;
         println!("\n{NEXT_STEPS}");
 

@@ -10,7 +10,7 @@ use crate::client::{Client, kubeconfig};
 use crate::platform;
 
 /// The commands that act on the machine they run on, or that the API accepts only from root on a node.
-const NODE_ONLY_COMMANDS: [&str; 13] = [
+const NODE_ONLY_COMMANDS: [&str; 14] = [
     "agent",
     "init",
     "join",
@@ -23,6 +23,7 @@ const NODE_ONLY_COMMANDS: [&str; 13] = [
     "cluster rotate",
     "node reset",
     "node locate",
+    "node set-address",
     "registry trust",
 ];
 const NO_KUBECONFIG: &str = "no kubeconfig found: save the output of 'skein kubeconfig' on a node as ~/.kube/config, or specify one with --kubeconfig or KUBECONFIG";

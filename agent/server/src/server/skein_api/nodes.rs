@@ -1,6 +1,7 @@
 //! Requests about one node below `/skein/v1/nodes`: its data, copying its images away, and its removal.
 
 use agent_cluster::cluster::Cluster;
+use agent_cluster::identity::credential::Credential;
 use agent_cluster::identity::roster;
 use agent_cluster::store::{Attempts, Store, TransactError, TransactionBuilder};
 use agent_disks::images::Images;
@@ -8,12 +9,13 @@ use agent_disks::images::copies::repair;
 use agent_disks::images::copies::report::{self, ReplicatedCopies};
 use agent_disks::images::copies::survey;
 use agent_disks::images::copies::survey::Survey;
+use agent_members::members::address::{self, MoveError};
 use agent_members::members::eviction_pause;
 use agent_members::members::join::{self, RemoveError};
 use agent_network::network::FabricHandle;
 use agent_objects::objects::{Freshness, no_leader, write_error};
 use api::errors::ApiError;
-use api::skein_v1::{LocatedNode, NodeData, RemovedNode};
+use api::skein_v1::{LocatedNode, NodeData, RemovedNode, SetNodeAddress};
 use raft_store::View;
 
 use crate::server::http::{self, Reply};
@@ -48,6 +50,16 @@ pub async fn locate(cluster: &Cluster, address: &str) -> Reply {
     })?;
 
     http::reply(200, &LocatedNode { name: cluster.mesh.name_of(id) })
+}
+
+/// Changes this node's own address. If it differs from the one in use, the agent then restarts.
+pub async fn set_address(cluster: &Cluster, credential: &Credential, request: SetNodeAddress) -> Reply {
+    match address::set(cluster, credential, request.selector).await {
+        Ok(address) => http::reply(200, &address),
+        Err(MoveError::Store(error)) => Err(write_error(error)),
+        Err(MoveError::Identity(error)) => Err(ApiError::Internal(error.to_string())),
+        Err(error) => Err(ApiError::BadRequest(error.to_string())),
+    }
 }
 
 /// One round of a drain; the client repeats it until no image remains.

@@ -70,6 +70,13 @@ pub enum Node {
         #[arg(required = true, value_name = "ADDRESS")]
         addresses: Vec<String>,
     },
+    /// Change the address that this node uses for traffic between nodes. The agent restarts; pods keep running.
+    SetAddress {
+        /// An IP address of this machine; an interface, whose address the node then follows; or 'auto', which keeps the
+        /// address in use and ends an explicit choice.
+        #[arg(value_name = "IP|INTERFACE")]
+        address: String,
+    },
     /// Remove all skein state from this machine, except backups and the data of PersistentVolumes. Stop the agent first.
     Reset {
         /// The agent's data directory.
@@ -124,6 +131,7 @@ impl Node {
                 );
             }
             Node::Locate { addresses } => locate(client, &addresses).await?,
+            Node::SetAddress { address } => super::node_address::set(client, &address).await?,
             Node::Reset { data, run, cgroup_parent, yes } => {
                 let paths = NodePaths { data, run, cgroup_parent };
                 if !yes {

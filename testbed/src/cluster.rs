@@ -9,6 +9,7 @@ mod error;
 pub mod forward;
 mod full_disk;
 mod inject;
+mod missing_address;
 mod namespaces;
 mod network;
 mod nodes;
@@ -62,7 +63,6 @@ pub struct ClusterConfig {
     pub driver: DriverKind,
     /// Whether nodes can pull images, through an HTTP proxy in this process.
     pub allow_pulls: bool,
-    /// For the QEMU driver.
     pub machines: Machines,
 }
 
@@ -96,6 +96,7 @@ impl Cluster {
             std::path::absolute(&config.directory).map_err(error::file_error(&config.directory))?;
         // Every possible node has its name and address from the start, and costs nothing until it boots.
         let mut testbed = TestbedConfig::new("cluster", MAX_HOSTS.into(), &directory);
+        testbed.has_second_interface = config.machines.has_second_interface;
         testbed.binds.push(namespaces::settings_bind(&directory));
 
         let testbed = Arc::new(Testbed::powered_off(testbed)?);
@@ -124,6 +125,7 @@ impl Cluster {
             records: nodes.into(),
             injection_lock: Mutex::new(()),
             has_ballast: Mutex::new(false),
+            driver_kind: config.driver,
             is_bare,
         };
 
@@ -275,6 +277,9 @@ impl Cluster {
         for (node, host) in self.inner.records.lock().iter().zip(self.inner.testbed.hosts()) {
             faults.extend(node.slow_disk.map(|delay| format!("slow-disk {} {delay}", host.name())));
             faults.extend(node.slow_cpu.map(|share| format!("slow-cpu {} {share}", host.name())));
+            if node.lacks_address {
+                faults.push(format!("remove-address {}", host.name()));
+            }
             if node.full_disk {
                 faults.push(format!("fill-disk {}", host.name()));
             }

@@ -4,6 +4,7 @@
 mod agent;
 mod command;
 mod init_connection;
+mod interfaces;
 mod power_cut;
 
 use std::fs;
@@ -192,7 +193,9 @@ impl Host {
             return Err(HostError::Down(self.name.clone()));
         }
         if mode == KillMode::Silent {
-            self.shared.switch.silence(&self.port)?;
+            for port in self.ports() {
+                self.shared.switch.silence(&port)?;
+            }
         }
 
         guard.take().map_or(Ok(()), |running| self.kill_and_clean_up(running))
@@ -297,21 +300,6 @@ impl Host {
         }
     }
 
-    fn connect_to_switch(&self, network: &OwnedFd) -> Result<(), ToolError> {
-        self.shared.switch.plug(&self.port, network)?;
-        let address = self.address;
-        let outside = OUTSIDE_ADDRESS;
-
-        // A machine keeps its MAC address when it reboots. With a new one, its peers would use a stale ARP entry for seconds.
-        let mac = format!("02:77:{}", address.octets().map(|octet| hex::encode([octet])).join(":"));
-        let lines = format!(
-            "link set lo up\nlink set eth0 address {mac}\naddr add {address}/24 dev eth0\nlink set eth0 up\n\
-             route add default via {outside}\n"
-        );
-
-        namespace::ip(network, &lines)
-    }
-
     /// Kills the init, and with it every process in its PID namespace, then cleans up after the host.
     fn kill_and_clean_up(&self, mut running: Running) -> Result<(), HostError> {
         running.init.kill().map_err(|source| self.io_error("killing its init", source))?;
@@ -338,7 +326,9 @@ impl Host {
         }
 
         drop(running);
-        self.shared.switch.unplug(&self.port);
+        for port in self.ports() {
+            self.shared.switch.unplug(&port);
+        }
         cgroups::remove_host(run_id, name)?;
 
         // A failure is harmless: a later testbed also compares start times.

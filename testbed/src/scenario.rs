@@ -75,6 +75,9 @@ pub struct ChaosArgs {
     /// Also draw the fault slow-cpu. A seed then gives another plan.
     #[arg(long)]
     slow_cpu: bool,
+    /// Also draw the fault remove-address. A seed then gives another plan.
+    #[arg(long)]
+    remove_address: bool,
     /// Print the first episodes of the plan, and start no cluster.
     #[arg(long, value_name = "EPISODES")]
     plan: Option<usize>,
@@ -157,6 +160,9 @@ pub fn chaos(args: &ChaosArgs) -> ExitCode {
     if scenario.nodes < 3 {
         return exit_invalid("chaos needs at least three nodes: pass --nodes 3");
     }
+    if args.remove_address && args.common.driver == DriverKind::Qemu {
+        return exit_invalid("--remove-address needs --driver namespaces");
+    }
 
     let seed = args.seed.unwrap_or_else(|| u64::from(std::process::id()));
 
@@ -168,6 +174,7 @@ pub fn chaos(args: &ChaosArgs) -> ExitCode {
         budget: Budget { total: args.max_total_outage, longest: args.max_outage },
         sabotage: &args.sabotage,
         has_slow_cpu: args.slow_cpu,
+        removes_addresses: args.remove_address,
         has_greedy_client: args.common.greedy_client,
         has_own_application: args.file.is_some(),
         skew_ms,

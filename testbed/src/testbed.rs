@@ -11,6 +11,7 @@ pub(crate) mod switch;
 
 use std::collections::BTreeSet;
 use std::io;
+use std::iter::zip;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -140,6 +141,9 @@ impl Testbed {
         let skein = config.skein();
 
         let switch = Switch::create(OUTSIDE_ADDRESS)?;
+        if config.has_second_interface {
+            switch.add_second_segment()?;
+        }
         let outside = Outside::new(switch.outside());
 
         let shared = Arc::new(Shared { run_id, config, program, skein, switch, state_file, host_addresses });
@@ -201,7 +205,7 @@ impl Testbed {
             for (_, other_group) in groups.iter().enumerate().filter(|(j, _)| *j != i) {
                 for from in *group {
                     for to in *other_group {
-                        pairs.insert((self.port(from)?, self.port(to)?));
+                        pairs.extend(zip(self.ports(from)?, self.ports(to)?));
                     }
                 }
             }
@@ -212,8 +216,10 @@ impl Testbed {
 
     /// Drops traffic from `from` to `to`, in that direction only. Adds to earlier cuts.
     pub fn cut(&self, from: &str, to: &str) -> Result<(), TestbedError> {
-        let pair = (self.port(from)?, self.port(to)?);
-        Ok(self.shared.switch.add_cut(pair)?)
+        for pair in zip(self.ports(from)?, self.ports(to)?) {
+            self.shared.switch.add_cut(pair)?;
+        }
+        Ok(())
     }
 
     /// Removes all partitions and cuts.
@@ -221,8 +227,12 @@ impl Testbed {
         Ok(self.shared.switch.set_cuts(BTreeSet::new())?)
     }
 
-    fn port(&self, name: &str) -> Result<String, TestbedError> {
-        if name == "outside" { Ok(switch::OUTSIDE_PORT.to_owned()) } else { Ok(self.host(name)?.port()) }
+    fn ports(&self, name: &str) -> Result<Vec<String>, TestbedError> {
+        if name == "outside" {
+            Ok(vec![switch::OUTSIDE_PORT.to_owned()])
+        } else {
+            Ok(self.host(name)?.ports())
+        }
     }
 }
 

@@ -303,6 +303,14 @@ fn bad_links(play: &Playground) {
     play.run_ok("heal");
     assert!(fastest_ms() < 100.0);
 
+    let has_address = || play.run_on("host2", "ip -4 address show dev eth0").contains("10.77.0.12");
+    play.run_ok("remove-address host2");
+    assert!(!has_address() && play.run_ok("status").contains("remove-address host2"));
+    play.run_ok("reboot host2");
+    assert!(!has_address(), "the fault outlasts a reboot");
+    play.run_ok("heal");
+    assert!(has_address() && play.run_on("host2", "ip route").contains("default via"));
+
     play.wait_ready(3);
 }
 

@@ -75,6 +75,11 @@ pub enum Fault {
         /// For example 200ms.
         time: Span,
     },
+    /// Remove the IP address that a node uses for the cluster, until `heal`.
+    RemoveAddress {
+        #[arg(help = TARGET_HELP)]
+        target: Target,
+    },
     /// Delay every sync of a node's disk.
     SlowDisk {
         #[arg(help = TARGET_HELP)]
@@ -212,6 +217,7 @@ impl fmt::Display for Fault {
             }
             Fault::Loss { target, share } => write!(f, "loss {target} {share}"),
             Fault::Delay { target, time } => write!(f, "delay {target} {time}"),
+            Fault::RemoveAddress { target } => write!(f, "remove-address {target}"),
             Fault::SlowCpu { target, share } => write!(f, "slow-cpu {target} {share}"),
             Fault::SlowDisk { target, time } => write!(f, "slow-disk {target} {time}"),
             Fault::FillDisk { target } => write!(f, "fill-disk {target}"),
@@ -408,7 +414,7 @@ mod tests {
 
     #[test]
     fn faults_print_as_they_are_written() {
-        let lines = "kill leader;start;start host2;reboot random;pause follower;resume;stop-agent host3;\
+        let lines = "kill leader;start;start host2;reboot random;pause follower;resume;stop-agent host3;remove-address host2;\
             partition host1 host2,host3;partition --pair --one-way --port 4789/udp host1 host2;\
             loss host2 0.5%;delay host2 200ms;slow-disk host1 100ms;fill-disk host2;heal --all;add;remove host3;\
             clock host1 +400d;clock leader -90s;clock host2 -2h;clock host2 1970;clock host2 0s;slow-cpu host1 10%";

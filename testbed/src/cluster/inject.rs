@@ -99,6 +99,7 @@ impl Nodes {
             | Fault::SlowDisk { target, .. }
             | Fault::SlowCpu { target, .. }
             | Fault::FillDisk { target }
+            | Fault::RemoveAddress { target }
             | Fault::Clock { target, .. } => (vec![target], AWAKE_STATES),
             Fault::Loss { target, .. } | Fault::Delay { target, .. } | Fault::Remove { target } => {
                 (vec![target], PRESENT_STATES)
@@ -188,6 +189,7 @@ impl Nodes {
             }
             Fault::Loss { share, .. } => self.network.set_loss(host.name(), *share),
             Fault::Delay { time, .. } => self.network.set_delay(host.name(), *time),
+            Fault::RemoveAddress { .. } => self.remove_address(host),
             Fault::SlowDisk { time, .. } => {
                 self.with_record(host, |node| node.slow_disk = Some(*time).filter(|time| !time.0.is_zero()));
                 self.apply_hardware_faults(host)
@@ -228,6 +230,7 @@ impl Nodes {
     /// Returns the nodes that it started or resumed.
     fn heal(&self, restarts_nodes: bool) -> Result<Vec<&Host>, ClusterError> {
         self.network.heal()?;
+        self.restore_addresses()?;
         for node in self.records.lock().iter_mut() {
             node.slow_disk = None;
             node.slow_cpu = None;

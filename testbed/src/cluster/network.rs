@@ -46,7 +46,7 @@ struct Faults {
 pub struct Network {
     testbed: Arc<Testbed>,
     faults: Mutex<Faults>,
-    /// By node. Held while the rules are replaced.
+    /// By port. Held while the rules are replaced.
     delay_lines: Mutex<BTreeMap<String, DelayLine>>,
 }
 
@@ -140,21 +140,21 @@ impl Network {
 
         script += &self.drop_rules(&faults);
 
-        for (node, time) in &faults.delays {
-            let port = self.port(node);
-            if !lines.contains_key(node) {
-                lines.insert(node.clone(), DelayLine::create(switch, &port)?);
+        let delays = self.by_port(&faults.delays);
+        for (port, time) in &delays {
+            if !lines.contains_key(port) {
+                lines.insert(port.clone(), DelayLine::create(switch, port)?);
             }
 
             let has_port = namespace::ip(switch, &format!("link show {port}\n")).is_ok();
-            if has_port && let Some(line) = lines.get(node) {
+            if has_port && let Some(line) = lines.get(port) {
                 line.set_delay(time.0);
                 script += &line.rules();
             }
         }
 
         namespace::run_tool(switch.as_fd(), "nft", &["-f", "-"], &script)?;
-        lines.retain(|node, _| faults.delays.contains_key(node));
+        lines.retain(|port, _| delays.contains_key(port));
         *self.faults.lock() = faults;
 
         Ok(())
@@ -162,7 +162,7 @@ impl Network {
 
     fn drop_rules(&self, faults: &Faults) -> String {
         let mut rules = Vec::new();
-        for port in faults.silent_nodes.iter().map(|node| self.port(node)) {
+        for port in faults.silent_nodes.iter().flat_map(|node| self.ports(node)) {
             rules.extend(["iifname", "oifname"].map(|side| format!("{side} {port} drop")));
         }
 
@@ -170,8 +170,8 @@ impl Network {
             let hosts = self.testbed.hosts();
             let pairs = hosts.iter().flat_map(|from| hosts.iter().map(move |to| (from, to)));
             let pairs = pairs.filter(|(from, to)| partition.drops_packets(from.name(), to.name()));
-            let pairs: Vec<String> =
-                pairs.map(|(from, to)| format!("{} . {}", from.port(), to.port())).collect();
+            let pairs = pairs.flat_map(|(from, to)| from.ports().into_iter().zip(to.ports()));
+            let pairs: Vec<String> = pairs.map(|(from, to)| format!("{from} . {to}")).collect();
             let links = format!("iifname . oifname {{ {} }}", pairs.join(", "));
 
             match partition.port {
@@ -191,8 +191,7 @@ impl Network {
             rules.push(format!("{side} {OUTSIDE_PORT} ether type arp accept"));
         }
 
-        for (node, share) in &faults.loss {
-            let port = self.port(node);
+        for (port, share) in self.by_port(&faults.loss) {
             // A percentage of a million, less one because the random numbers start at 0.
             let threshold = ((share.0 * 10_000.0) as u32).max(1) - 1;
             let drop = |side| format!("{side} {port} numgen random mod 1000000 <= {threshold} drop");
@@ -203,7 +202,15 @@ impl Network {
         format!("table bridge faults {{\nchain forward {{\n{hook}\n{}\n}}\n}}\n", rules.join("\n"))
     }
 
-    fn port(&self, node: &str) -> String {
-        self.testbed.host(node).map(crate::Host::port).unwrap_or_default()
+    /// A fault applies to all interfaces of its node.
+    fn by_port<T: Copy>(&self, by_node: &BTreeMap<String, T>) -> BTreeMap<String, T> {
+        by_node
+            .iter()
+            .flat_map(|(node, value)| self.ports(node).into_iter().map(|port| (port, *value)))
+            .collect()
+    }
+
+    fn ports(&self, node: &str) -> Vec<String> {
+        self.testbed.host(node).map(crate::Host::ports).unwrap_or_default()
     }
 }

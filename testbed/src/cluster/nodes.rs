@@ -8,13 +8,14 @@ use scenario::cluster::{NodeState, NodeStatus};
 use scenario::fault::{Percent, Span};
 use serde_json::Value;
 
-use super::driver::{Driver, TIMEOUT};
+use super::driver::{Driver, DriverKind, TIMEOUT};
 use super::error::ClusterError;
 use super::network::Network;
 use super::wrong_clock::WrongClock;
 use crate::formation::{Formation, init_command};
 use crate::host::Host;
 use crate::testbed::Testbed;
+use crate::testbed::switch::Segment;
 use crate::{clock, slowdown};
 
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,6 +32,7 @@ pub struct Node {
     /// The file that fills the disk exists. It outlasts `full_disk` if the node was off during `heal`.
     pub has_filler: bool,
     pub clock: Option<WrongClock>,
+    pub lacks_address: bool,
 }
 
 /// The fields are dropped in this order.
@@ -44,6 +46,7 @@ pub struct Nodes {
     pub injection_lock: Mutex<()>,
     /// The object that `fill-disk` writes could not be deleted yet.
     pub has_ballast: Mutex<bool>,
+    pub driver_kind: DriverKind,
     pub is_bare: bool,
 }
 
@@ -90,7 +93,14 @@ impl Nodes {
     pub fn form(&self, count: usize) -> Result<(), ClusterError> {
         let hosts = &self.testbed.hosts()[..count];
         in_parallel(hosts, |host| self.power_on(host))?;
-        self.init_and_join(hosts, &init_command())?;
+
+        // The others then choose that network by themselves.
+        let mut init = init_command();
+        if hosts[0].cluster_segment() == Segment::Second {
+            init.extend(["--interface", Segment::Second.interface()]);
+        }
+
+        self.init_and_join(hosts, &init)?;
         for host in hosts {
             self.wait_ready(host)?;
         }
@@ -109,6 +119,9 @@ impl Nodes {
         self.apply_clock_fault(host)?;
         self.apply_hardware_faults(host)?;
 
+        if self.lacks_address(host) {
+            host.remove_cluster_address()?;
+        }
         if self.with_record(host, |node| node.full_disk) {
             // The power cut freed the space of everything that it lost.
             self.take_free_space(host)?;
@@ -216,7 +229,7 @@ impl Nodes {
             let has_local_fault = self.with_record(host, |node| {
                 node.full_disk || node.slow_disk.is_some() || node.slow_cpu.is_some() || node.clock.is_some()
             });
-            (self.network.impairment(host.name(), &names), has_local_fault)
+            (self.lacks_address(host), self.network.impairment(host.name(), &names), has_local_fault)
         });
 
         hosts

@@ -16,7 +16,7 @@ const ARM_CPU: &str = "cortex-a72 -machine virt";
 /// Turns off self-tests and hardening that are slow to emulate, and that no test depends on.
 const KERNEL_SHORTCUTS: &str = "cryptomgr.notests mitigations=off init_on_alloc=0";
 
-/// The settings of the QEMU driver.
+/// The nodes' systems and hardware.
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args, Serialize, Deserialize)]
 pub struct Machines {
     /// With --driver qemu: the nodes' systems, in order and separated by commas; the last applies to all further
@@ -25,6 +25,10 @@ pub struct Machines {
     systems: Vec<System>,
     #[command(flatten)]
     pub size: MachineSize,
+    /// With --driver namespaces: give every node eth1 in 10.78.0.0/24, and form the cluster on that network.
+    #[arg(long = "second-interface")]
+    #[serde(default)]
+    pub has_second_interface: bool,
 }
 
 /// The hardware of every virtual machine.
@@ -38,11 +42,13 @@ pub struct MachineSize {
     memory_mib: Option<u32>,
 }
 
-/// Settings of virtual machines that cannot take effect.
+/// Settings that cannot take effect.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidMachines {
     #[error("--{0} needs --driver qemu")]
     NeedsQemu(&'static str),
+    #[error("--second-interface needs --driver namespaces")]
+    SecondInterfaceWithQemu,
     #[error("an arm64 machine needs --bare, and then the package of 'make package ARCH=arm64'")]
     NeedsBare,
 }
@@ -66,6 +72,9 @@ impl Machines {
             }
         }
 
+        if self.has_second_interface && driver == DriverKind::Qemu {
+            return Err(InvalidMachines::SecondInterfaceWithQemu);
+        }
         if !is_bare && self.systems.iter().any(|system| system.is_arm()) {
             return Err(InvalidMachines::NeedsBare);
         }
@@ -156,13 +165,15 @@ impl System {
 
         let console = if self.is_arm() { "ttyAMA0" } else { "ttyS0" };
         let directory = self.directory(cache);
+        // A disk that is derived from this system's may need more parameters.
+        let extra_parameters = std::fs::read_to_string(directory.join("parameters")).unwrap_or_default();
         let boot = [
             "-kernel".into(),
             directory.join("kernel").into(),
             "-initrd".into(),
             directory.join("initrd").into(),
             "-append".into(),
-            format!("console={console} {parameters}").into(),
+            format!("console={console} {parameters} {extra_parameters}").trim_end().into(),
         ];
 
         hardware.split(' ').map(OsString::from).chain(boot).collect()

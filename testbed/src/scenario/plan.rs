@@ -80,6 +80,8 @@ enum Theme {
     Drain,
     Rollout,
     Replace,
+    /// A missing address, sometimes across a reboot.
+    MissingAddress,
 }
 
 /// Themes and faults are dealt from shuffled decks, so that even a short run sees variety.
@@ -88,6 +90,7 @@ pub struct Plan {
     nodes: usize,
     episode_count: usize,
     has_slow_cpu: bool,
+    removes_addresses: bool,
     held: Option<HeldEpisodes>,
     themes: Vec<Theme>,
     faults: Vec<String>,
@@ -102,6 +105,7 @@ impl Plan {
             nodes,
             episode_count: 0,
             has_slow_cpu: false,
+            removes_addresses: false,
             held: Some(HeldEpisodes::new(seed, nodes)),
             themes: Vec::new(),
             faults: Vec::new(),
@@ -111,6 +115,10 @@ impl Plan {
 
     pub fn with_slow_cpu(self, has_slow_cpu: bool) -> Plan {
         Plan { has_slow_cpu, ..self }
+    }
+
+    pub fn with_address_removal(self, removes_addresses: bool) -> Plan {
+        Plan { removes_addresses, ..self }
     }
 
     /// An outage budget was chosen for short faults, which a held one would exceed.
@@ -131,6 +139,9 @@ impl Plan {
                 Theme::LocalFaultAndKill,
                 Theme::SlowDisksAndKill,
             ]);
+            if self.removes_addresses {
+                self.themes.extend([Theme::MissingAddress; 2]);
+            }
             self.themes.shuffle(&mut self.rng);
         }
 
@@ -153,6 +164,10 @@ impl Plan {
                 format!("loss A {}%", self.rng.random_range(5..=50)),
                 format!("delay A {}ms", self.rng.random_range(20..=400)),
             ];
+
+            if self.removes_addresses {
+                self.faults.push("remove-address A".into());
+            }
 
             let local_faults = self.local_faults();
             self.faults.extend(local_faults);
@@ -244,6 +259,13 @@ impl Plan {
                 vec![rollout, self.random_wait(0, 1500), self.next_fault(0), self.random_wait(3000, 10_000)]
             }
             Theme::Replace => vec![Step::Replace],
+            Theme::MissingAddress => {
+                let mut steps = vec![step("remove-address {0}"), self.random_wait(500, 18_000)];
+                if self.rng.random() {
+                    steps.extend([step("reboot {0}"), self.random_wait(1000, 10_000)]);
+                }
+                steps
+            }
         }
     }
 
@@ -349,6 +371,14 @@ mod tests {
             }
 
             assert_eq!(verbs.len(), 15, "{verbs:?}");
+        }
+    }
+
+    #[test]
+    fn addresses_are_removed_only_on_request() {
+        for is_requested in [false, true] {
+            let mut episodes = Plan::new(1, 3).with_address_removal(is_requested).take(100);
+            assert_eq!(episodes.any(|episode| episode.to_string().contains("remove-address")), is_requested);
         }
     }
 

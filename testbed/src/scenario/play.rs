@@ -33,6 +33,7 @@ pub struct Chaos<'a> {
     pub budget: Budget,
     pub sabotage: &'a [Sabotage],
     pub has_slow_cpu: bool,
+    pub removes_addresses: bool,
     pub has_greedy_client: bool,
     /// The application comes from a scenario file.
     pub has_own_application: bool,
@@ -42,7 +43,10 @@ pub struct Chaos<'a> {
 
 impl Chaos<'_> {
     pub fn plan(&self, nodes: usize) -> Plan {
-        Plan::new(self.seed, nodes).with_slow_cpu(self.has_slow_cpu).with_outage_budget(self.has_budget())
+        Plan::new(self.seed, nodes)
+            .with_slow_cpu(self.has_slow_cpu)
+            .with_address_removal(self.removes_addresses)
+            .with_outage_budget(self.has_budget())
     }
 
     fn has_budget(&self) -> bool {

@@ -26,6 +26,8 @@ pub struct TestbedConfig {
     pub env: Vec<(String, String)>,
     /// Whether to keep the hosts' data when the testbed shuts down.
     pub keep: bool,
+    /// Whether every host also has `eth1`, in 10.78.0.0/24.
+    pub has_second_interface: bool,
 }
 
 impl TestbedConfig {
@@ -38,6 +40,7 @@ impl TestbedConfig {
             binds: Vec::new(),
             env: Vec::new(),
             keep: false,
+            has_second_interface: false,
         }
     }
 

@@ -20,6 +20,37 @@ table bridge bed {
 }
 ";
 
+/// Like a provider's, each of two networks carries only its own source addresses.
+const SOURCE_RULES: &str = r#"
+add rule bridge bed forward iifname "p*" ip saddr 10.78.0.0/24 drop
+add rule bridge bed forward iifname "sp*" ip saddr != 10.78.0.0/24 drop
+"#;
+
+/// One of the switch's networks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Segment {
+    First,
+    /// Only between the hosts.
+    Second,
+}
+
+impl Segment {
+    /// Its name on a host.
+    pub fn interface(self) -> &'static str {
+        match self {
+            Segment::First => "eth0",
+            Segment::Second => "eth1",
+        }
+    }
+
+    fn bridge(self) -> &'static str {
+        match self {
+            Segment::First => "br0",
+            Segment::Second => "br1",
+        }
+    }
+}
+
 /// A bridge and its packet filter rules.
 #[derive(Debug)]
 pub struct Switch {
@@ -35,16 +66,25 @@ impl Switch {
         let outside = Arc::new(new_network().map_err(TestbedError::Namespace)?);
         let switch = Switch { namespace, outside, cuts: Mutex::default() };
 
-        let bridge =
-            "link add br0 type bridge stp_state 0 forward_delay 0 mcast_snooping 0\nlink set br0 up\n";
-        ip(&switch.namespace, bridge)?;
-        switch.plug(OUTSIDE_PORT, &switch.outside)?;
+        switch.add_bridge(Segment::First)?;
+        switch.plug(OUTSIDE_PORT, Segment::First, &switch.outside)?;
 
         let address = format!("link set lo up\naddr add {outside_address}/24 dev eth0\nlink set eth0 up\n");
         ip(&switch.outside, &address)?;
         run_tool(switch.namespace.as_fd(), "nft", &["-f", "-"], RULES)?;
 
         Ok(switch)
+    }
+
+    pub fn add_second_segment(&self) -> Result<(), ToolError> {
+        self.add_bridge(Segment::Second)?;
+        run_tool(self.namespace.as_fd(), "nft", &["-f", "-"], SOURCE_RULES)
+    }
+
+    fn add_bridge(&self, segment: Segment) -> Result<(), ToolError> {
+        let name = segment.bridge();
+        let options = "stp_state 0 forward_delay 0 mcast_snooping 0";
+        ip(&self.namespace, &format!("link add {name} type bridge {options}\nlink set {name} up\n"))
     }
 
     pub fn namespace(&self) -> &OwnedFd {
@@ -55,12 +95,15 @@ impl Switch {
         Arc::clone(&self.outside)
     }
 
-    /// Connects `eth0` of a namespace to a new port.
-    pub fn plug(&self, port: &str, namespace: &OwnedFd) -> Result<(), ToolError> {
+    /// Connects a new interface of a namespace to a new port.
+    pub fn plug(&self, port: &str, segment: Segment, namespace: &OwnedFd) -> Result<(), ToolError> {
         // `ip` accepts the /proc path of our descriptor, so the namespace needs no name and no process.
         let peer = format!("/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd());
+        let interface = segment.interface();
+        let bridge = segment.bridge();
+
         let lines = format!(
-            "link add {port} type veth peer name eth0 netns {peer}\nlink set {port} master br0\nlink set {port} up\n"
+            "link add {port} type veth peer name {interface} netns {peer}\nlink set {port} master {bridge}\nlink set {port} up\n"
         );
         ip(&self.namespace, &lines)
     }

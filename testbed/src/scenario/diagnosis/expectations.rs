@@ -106,7 +106,7 @@ pub fn entry_for(fault: &Fault, setting: &Setting) -> Option<Entry> {
             let targets = groups.iter().take(group_count).flat_map(|group| &group.0);
             Some(Entry::ImpairedNode(targets.map(Target::to_string).collect()))
         }
-        Fault::FillDisk { target } => Some(impaired(target)),
+        Fault::FillDisk { target } | Fault::RemoveAddress { target } => Some(impaired(target)),
         Fault::Clock { offset: Offset::Seconds(seconds), .. } if seconds.abs() <= CLOCK_TOLERANCE_SECONDS => {
             None
         }

@@ -165,7 +165,9 @@ pub fn change(fault: &Fault, nodes: usize) -> Result<Change, String> {
         Fault::Heal { all: false } => end(&[Isolate], None),
         Fault::Heal { all: true } => end(&[Kill, StopAgent, Isolate], None),
         Fault::Reboot { .. } | Fault::Pause { .. } | Fault::Resume { .. } => refuse("use 'kill' and 'start'"),
-        Fault::Partition { .. } | Fault::Loss { .. } | Fault::Delay { .. } => refuse("use 'isolate TARGET'"),
+        Fault::Partition { .. } | Fault::Loss { .. } | Fault::Delay { .. } | Fault::RemoveAddress { .. } => {
+            refuse("use 'isolate TARGET'")
+        }
         Fault::Clock { .. } => refuse("a wrong clock can do lasting damage, so remove the step"),
         Fault::SlowDisk { .. }
         | Fault::SlowCpu { .. }

@@ -20,3 +20,4 @@ pub mod ranges;
 pub mod readdressing;
 pub mod routed_pools;
 pub mod services;
+pub mod two_networks;

@@ -19,7 +19,7 @@ use hyper::header::{
 use hyper_util::rt::TokioIo;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message, Role, WebSocketConfig};
@@ -41,6 +41,8 @@ const QUEUE_LENGTH: usize = 16;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long after the end of a session the connection is half-closed, unless the client closes it first.
 const LINGER: Duration = Duration::from_secs(10);
+/// How long a ping is waited for. A proxy may not pass it on.
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How streams are multiplexed on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -215,6 +217,8 @@ impl Client {
 
 enum Outgoing {
     Message(Bytes),
+    /// Pings a WebSocket client, and reports when anything has come from it.
+    Ping(oneshot::Sender<()>),
     /// Ends the output, while the session still takes input.
     Close,
 }
@@ -239,6 +243,13 @@ impl ClientSender {
     /// Sends bytes as they are, for a protocol without streams.
     pub async fn send_message(&self, bytes: Bytes) {
         let _ = self.outgoing.send(Outgoing::Message(bytes)).await;
+    }
+
+    /// Waits until a WebSocket client has begun to use the connection, or for [`PING_TIMEOUT`].
+    pub async fn wait_until_active(&self) {
+        let (reply, response) = oneshot::channel();
+        let _ = self.outgoing.send(Outgoing::Ping(reply)).await;
+        let _ = response.await;
     }
 
     /// Ends this stream.
@@ -278,9 +289,11 @@ async fn pump_websocket(
         .max_frame_size(Some(MAX_MESSAGE_BYTES));
     let stream = WebSocketStream::from_raw_socket(socket, Role::Server, Some(config)).await;
     let (mut writer, mut reader) = stream.split();
+    let activity = &Notify::new();
 
     let reading = async {
         while let Some(Ok(message)) = reader.next().await {
+            activity.notify_one();
             if let Message::Binary(_) | Message::Text(_) = message {
                 // There is no receiver after the session has ended.
                 let _ = incoming.send(message.into_data()).await;
@@ -294,6 +307,12 @@ async fn pump_websocket(
             let message = tokio::select! {
                 next = outgoing.recv() => match next {
                     Some(Outgoing::Message(bytes)) => Message::Binary(bytes),
+                    Some(Outgoing::Ping(reply)) => {
+                        let _ = writer.send(Message::Ping(Bytes::new())).await;
+                        let _ = tokio::time::timeout(PING_TIMEOUT, activity.notified()).await;
+                        let _ = reply.send(());
+                        continue;
+                    }
                     Some(Outgoing::Close) => break OutputEnd::Closed,
                     None => break OutputEnd::SessionOver,
                 },
@@ -335,7 +354,12 @@ async fn pump_bytes(
 
     let writing = async move {
         while let Some(next) = outgoing.recv().await {
-            let Outgoing::Message(bytes) = next else { return OutputEnd::Closed };
+            let bytes = match next {
+                Outgoing::Message(bytes) => bytes,
+                Outgoing::Ping(_) => continue,
+                Outgoing::Close => return OutputEnd::Closed,
+            };
+
             if writer.write_all(&bytes).await.is_err() || writer.flush().await.is_err() {
                 return OutputEnd::Closed;
             }

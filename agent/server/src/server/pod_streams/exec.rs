@@ -6,6 +6,7 @@ use agent_cluster::mesh::wire::{ExecFrame, SessionMode};
 use api::errors::ApiError;
 use hyper::Request;
 use hyper::body::Incoming;
+use hyper::header::USER_AGENT;
 use tokio::sync::mpsc;
 
 use super::channels::{Channel, Channels};
@@ -23,8 +24,46 @@ const SPDY_PROTOCOLS: [&str; 4] =
 /// How long a client may take to open the streams that it requested.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// kubectl 1.30 to 1.33 may read before it has made its streams, and then throws away what comes at once (kubernetes/kubernetes#131203).
+/// The time that client-go gets to create its streams, once it is known to read.
+const STREAM_CREATION_TIME: Duration = Duration::from_millis(50);
+/// The same for any other client, which may be client-go with a user agent of its own.
 const FIRST_OUTPUT_DELAY: Duration = Duration::from_millis(20);
+
+/// What precedes the first output.
+///
+/// Over WebSocket, client-go 1.30 to 1.33 reads before it has created its streams. It discards what arrives until then,
+/// and prints an error even for an empty message (kubernetes/kubernetes#131203).
+#[derive(Debug, Clone, Copy)]
+enum Opening {
+    /// Some clients treat the first message as the start of the session.
+    EmptyMessage,
+    /// For client-go, which needs no such message.
+    Ping,
+}
+
+impl Opening {
+    fn for_client(request: &Request<Incoming>, framing: Framing) -> Opening {
+        let user_agent = request.headers().get(USER_AGENT).and_then(|value| value.to_str().ok());
+        let is_client_go = user_agent.is_some_and(|name| name.contains(") kubernetes/"));
+
+        if is_client_go && framing == Framing::Channels { Opening::Ping } else { Opening::EmptyMessage }
+    }
+
+    async fn send(self, channels: &Channels, sender: &ClientSender) {
+        match self {
+            Opening::Ping => {
+                sender.wait_until_active().await;
+                tokio::time::sleep(STREAM_CREATION_TIME).await;
+            }
+            Opening::EmptyMessage => {
+                tokio::time::sleep(FIRST_OUTPUT_DELAY).await;
+                if let Some(first_stream) = channels.first_output() {
+                    sender.send(first_stream, b"").await;
+                }
+            }
+        }
+    }
+}
 
 /// `GET` or `POST` of `.../pods/NAME/exec` and `.../attach`.
 pub(crate) async fn exec_or_attach(
@@ -78,11 +117,18 @@ pub(crate) async fn exec_or_attach(
         Framing::Spdy => Channels::awaited(channels, exit_as_status),
     };
 
-    Ok(negotiated.upgrade(request, move |client| relay(client, channels, session, is_attach)))
+    let opening = Opening::for_client(&request, negotiated.framing());
+    Ok(negotiated.upgrade(request, move |client| relay(client, channels, session, opening, is_attach)))
 }
 
 /// Runs until the process's exit has been reported, or the client has disconnected and its input is passed on.
-async fn relay(mut client: Client, mut channels: Channels, session: Session, is_attach: bool) {
+async fn relay(
+    mut client: Client,
+    mut channels: Channels,
+    session: Session,
+    opening: Opening,
+    is_attach: bool,
+) {
     let Session { input, output } = session;
     let sender = client.sender();
 
@@ -104,6 +150,7 @@ async fn relay(mut client: Client, mut channels: Channels, session: Session, is_
     };
 
     let sending = async {
+        opening.send(&open_channels, &sender).await;
         tokio::select! {
             () = send_output(output, &open_channels, &sender, is_attach) => OutputEnd::SessionOver,
             () = sender.closed() => OutputEnd::Closed,
@@ -119,12 +166,6 @@ async fn send_output(
     sender: &ClientSender,
     is_attach: bool,
 ) {
-    // Some clients treat the first message as the start of the session.
-    if let Some(first_stream) = channels.first_output() {
-        sender.send(first_stream, b"").await;
-    }
-    tokio::time::sleep(FIRST_OUTPUT_DELAY).await;
-
     let mut has_ended = false;
     while !has_ended {
         // Without a reported exit, clients would assume that the output is complete.

@@ -80,6 +80,10 @@ pub async fn reset(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetErro
 
     Fabric::reset(FabricConfig::default()).await?;
 
+    for failure in agent_storage::backups::jobs::remove_temporary_copies(&config.data).await {
+        warn(&failure);
+    }
+
     // Unknown entries are kept. So are backups and the data of PersistentVolumes, which the node finds again
     // if it rejoins.
     let directories = [

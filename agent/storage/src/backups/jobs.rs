@@ -7,6 +7,8 @@ mod hook_commands;
 mod sources;
 mod staging;
 
+pub use staging::remove_temporary_copies;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

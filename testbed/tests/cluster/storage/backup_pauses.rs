@@ -2,6 +2,7 @@
 
 mod faults;
 
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::SharedPage;
 
@@ -77,4 +78,19 @@ fn changing_volumes_are_named_until_they_are_copied_at_one_instant() {
     expect_success(&world, 0, "skein get events | grep PausedForBackup");
     expect_exit(&world, 0, "skein volume restore a-db-0", 1, "b-db-0 was saved at the same instant");
     until_clean(&world, 0);
+
+    reset_removes_the_copies_of_a_killed_agent(&world);
+}
+
+fn reset_removes_the_copies_of_a_killed_agent(world: &World) {
+    let list_volumes = || sh(world, 0, "ls -A /var/lib/skein/volumes");
+    let volumes = list_volumes();
+
+    hold(world, 0, Step::Pause);
+    world.host(0).stop_agent(Signal::SIGKILL).unwrap();
+    backup_steps::release(world, 0);
+    assert!(list_volumes().contains(".backup-"));
+
+    sh(world, 0, &format!("skein node reset --yes --cgroup-parent {}", world.host(0).cgroup_parent()));
+    assert_eq!(list_volumes(), volumes);
 }

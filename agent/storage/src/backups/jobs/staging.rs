@@ -115,21 +115,36 @@ impl Backups {
 
     /// Removes all temporary copies, also those of an earlier agent. The caller must hold [`Backups::saving`].
     pub(super) async fn remove_staged(&self) {
-        let record = self.data_path(STAGING_FILE);
-        let Ok(directories) = on_disk(&record, read_directories).await else { return };
-
-        let mut is_record_obsolete = !directories.is_empty();
-        for directory in directories {
-            if let Err(error) = volumes::run_job(Remove(directory.clone())).await {
-                warn!(directory = %directory.display(), %error, "cannot remove a backup's temporary copy; will retry");
-                is_record_obsolete = false;
-            }
-        }
-
-        if is_record_obsolete {
-            let _ = on_disk(&record, files::remove_file).await;
+        for failure in remove_recorded(&self.data_path(STAGING_FILE)).await {
+            warn!("{failure}; will retry");
         }
     }
+}
+
+/// Removes the temporary copies that a stopped agent has left. Returns the failures.
+pub async fn remove_temporary_copies(data: &Path) -> Vec<String> {
+    remove_recorded(&data.join(STAGING_FILE)).await
+}
+
+async fn remove_recorded(record: &Path) -> Vec<String> {
+    let directories = match on_disk(record, read_directories).await {
+        Ok(directories) => directories,
+        Err(error) => return vec![format!("cannot list a backup's temporary copies: {error}")],
+    };
+
+    let mut failures = Vec::new();
+    for directory in &directories {
+        if let Err(error) = volumes::run_job(Remove(directory.clone())).await {
+            failures
+                .push(format!("cannot remove a backup's temporary copy {}: {error}", directory.display()));
+        }
+    }
+
+    if !directories.is_empty() && failures.is_empty() {
+        let _ = on_disk(record, files::remove_file).await;
+    }
+
+    failures
 }
 
 fn read_directories(record: &Path) -> io::Result<BTreeSet<PathBuf>> {

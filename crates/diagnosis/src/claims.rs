@@ -167,7 +167,11 @@ fn volume_causes(reader: &Reader<'_>, title: Title<'_>, volume: &Object) -> Vec<
 
 /// A restored volume of a replicated class that is still local.
 fn interim_cause(Title { namespace, name }: Title<'_>, volume: &Object) -> Option<Cause> {
-    let interim = Interim::of(volume).filter(|_| is_claimed(volume))?;
+    if !is_claimed(volume) {
+        return None;
+    }
+
+    let interim = Interim::of(volume)?;
     if interim.origin.is_some() {
         return Some(Cause::progressing(CREATING, &format!("Replicated volume {name} is being restored")));
     }

@@ -126,7 +126,7 @@ fn phase_event(view: &View, record: &VolumeMove, claim: &Object) -> Option<Repor
     let VolumeMove { from, to, reason, .. } = record;
     let normal = |name, text: String| Some(Report::normal(PersistentVolumeClaim::KIND, claim, name, &text));
     let is_direct_restore = moves::interim::is_direct_restore(record);
-    let conversion = record.conversion.as_ref().filter(|_| !is_direct_restore);
+    let conversion = if is_direct_restore { None } else { record.conversion.as_ref() };
     let new_class = conversion.map(|conversion| &conversion.class);
 
     match (record.phase, record.origin.is_some()) {

@@ -91,7 +91,9 @@ impl GroupBackup<'_> {
             .partition(|source| pause.is_some_and(|pause| pause.volumes.contains(source.name())));
 
         let mut staged = None;
-        if let Some(pause) = pause.filter(|_| !to_stage.is_empty()) {
+        if let Some(pause) = pause
+            && !to_stage.is_empty()
+        {
             let staging = self.backups.read_sources(&to_stage, self.backups.stage(&to_stage, pause.limit));
             match staging.await.map_err(StagingError::from).flatten() {
                 Ok(copies) => staged = Some(copies),

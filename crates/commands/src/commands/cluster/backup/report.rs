@@ -63,8 +63,10 @@ pub fn print_consistency(changed: &[String], tolerated: &[String]) {
     }
 
     if let [first, others @ ..] = changed {
-        let (namespace, name) =
-            first.split_once('/').filter(|_| others.is_empty()).unwrap_or(("NAMESPACE", "NAME"));
+        let (namespace, name) = match first.split_once('/') {
+            Some(claim) if others.is_empty() => claim,
+            _ => ("NAMESPACE", "NAME"),
+        };
         print_lines("Remedy:", &[changed_volume_remedy(namespace, name)]);
     }
 
@@ -76,7 +78,11 @@ pub fn print_consistency(changed: &[String], tolerated: &[String]) {
 
 /// With the defaults, the next backup to the same repository would remove what these settings have kept.
 pub fn warn_of_forgotten_settings(status: &BackupStatus) {
-    let Some(policy) = status.policy.filter(|_| status.repository.is_some()) else { return };
+    if status.repository.is_none() {
+        return;
+    }
+
+    let Some(policy) = status.policy else { return };
     let BackupRetention { daily, weekly, monthly } = policy.retention;
 
     let mut flags = vec![format!("--keep {}", status.keep)];

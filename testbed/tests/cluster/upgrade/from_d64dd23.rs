@@ -7,8 +7,9 @@ use super::{
     HOSTS, cluster_of_release, keeps_workloads, pod_on, until_version_is_raised, upgrade, upgrade_all,
     upgrade_by_own_command, upgrades_one_node_and_rolls_back,
 };
+use crate::support::backup_steps;
 use crate::support::receiver::Receiver;
-use crate::support::shell::sh;
+use crate::support::shell::{expect_exit, expect_success, sh};
 use crate::support::world::web_deployment;
 
 #[test]
@@ -102,5 +103,57 @@ fn receiver_keeps_its_open_alert_and_its_format() {
             request.json()["alerts"][0].as_object().unwrap().keys().cloned().collect();
         fields.sort();
         assert_eq!(fields, ["name", "reason", "status", "subject", "summary", "time"]);
+    }
+}
+
+#[test]
+fn backups_continue_and_their_new_options_wait_for_all_nodes() {
+    let world = &cluster_of_release(FOURTH_RELEASE);
+    let run = |line: &str| expect_success(world, 0, line);
+    world.load_image(0);
+    backup_steps::configure(world, "--keep 5");
+
+    for node in ["host1", "host2", "host3"] {
+        let writer = "echo kept >/data/file; while :; do echo >>/data/log; sleep 0.05; done";
+        run(&format!("skein run -d --node {node} -v {node}:/data small:1 sh -c '{writer}'"));
+        run(&format!("skein annotate pvc {node} skein.dev/backup-max-pause=30s"));
+    }
+
+    let back_up = || {
+        let id = backup_steps::start(world);
+        let outcome = backup_steps::until_ended(world, &id);
+        assert_eq!(outcome["result"], "complete", "{outcome}");
+        id
+    };
+
+    let mut earlier_ids = vec![back_up()];
+    for index in 0..HOSTS - 1 {
+        upgrade(world, index, false);
+        earlier_ids.push(back_up());
+
+        for words in
+            ["configure --max-pause 10s", "configure --keep-daily 3", "create --volume host1", "check"]
+        {
+            expect_exit(world, 0, &format!("skein backup {words}"), 1, "once all nodes run");
+        }
+    }
+    assert!(!run("skein get events").contains("PausedForBackup"));
+
+    upgrade(world, HOSTS - 1, false);
+    until_version_is_raised(world);
+
+    // The containers still run under the release's shims.
+    let copies = backup_steps::copies(world, &back_up());
+    let consistencies: Vec<_> = copies.iter().map(|copy| &copy["consistency"]).collect();
+    assert_eq!(consistencies, ["instant"; HOSTS]);
+
+    let status = world.api(0).get("/skein/v1/backup-status").unwrap();
+    assert_eq!(status["keep"], 5);
+    assert_eq!(status["policy"]["checks"]["everyS"], 0);
+    expect_exit(world, 0, "skein backup check --all", 0, "passed");
+
+    for (index, id) in earlier_ids.iter().enumerate() {
+        run(&format!("skein volume restore copy{index} --from host3 --node host1 --backup {id}"));
+        assert_eq!(run(&format!("skein run --rm -v copy{index}:/data small:1 cat /data/file")), "kept\n");
     }
 }

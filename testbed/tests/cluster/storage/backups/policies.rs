@@ -19,6 +19,7 @@ fn changed_volumes_and_damage_are_reported() {
     volume_backup_restores_and_displaces_nothing(world, host);
     damage_is_a_problem_until_it_is_repaired(world, host);
     check_survives_its_leader(world, host);
+    expect_exit(world, host, "skein backup disable", 0, "--keep 1 --keep-daily 2");
 }
 
 fn changed_volume_is_a_problem_until_it_is_paused(world: &World, host: usize) {

@@ -77,6 +77,8 @@ struct Snapshot {
 pub fn run(args: &SoakArgs) -> Result<(), SoakError> {
     let directory = args.directory.clone().unwrap_or_else(|| images::cache().join("soak"));
     let mut cluster = Cluster::start(NODES, &directory.join("cluster"))?;
+    cluster.join_through_each_node()?;
+
     let plot_path = directory.join("resources.html");
     println!("soak: updating the plots in {}", plot_path.display());
 

@@ -108,13 +108,22 @@ impl Cluster {
             operations::run(&self.nodes()[0], operation, &format!("r{round}m{index}"))?;
         }
 
-        self.join_and_remove_spare(&format!("spare{round}"))?;
+        let member = &self.nodes()[round % self.nodes().len()];
+        self.join_and_remove_spare(member, &format!("spare{round}"))?;
         Ok(operations::maintenance().count() + 1)
     }
 
-    fn join_and_remove_spare(&self, name: &str) -> Result<(), SoakError> {
+    /// A node gains metric series when it serves its first join, which maintenance might ask of it only late in a run.
+    pub fn join_through_each_node(&self) -> Result<(), SoakError> {
+        for member in self.nodes() {
+            self.join_and_remove_spare(member, &format!("spare-{}", member.name()))?;
+        }
+
+        Ok(())
+    }
+
+    fn join_and_remove_spare(&self, member: &Host, name: &str) -> Result<(), SoakError> {
         let nodes = self.nodes();
-        let member = &nodes[self.rounds % nodes.len()];
         let spare = &self.testbed.hosts()[nodes.len()];
 
         spare.start_agent_with(&["--name", name], false)?;

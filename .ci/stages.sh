@@ -58,12 +58,14 @@ test_stage nginx 5 "" "nginx under load, through a rollout, a liveness kill and 
 test_stage programs 15 setup-programs "Third-party programs, such as Helm, Traefik, BIND and Prometheus" 'test(/^programs::/)'
 test_stage sabotage 3 "" "The chaos checkers fail when they are sabotaged" 'test(sabotage_fails)'
 # Keep this below the others of its kind.
-test_stage waits 16 "" "All other slow tests, such as key rotation under faults and 257 nodes" "$unselected_tests"
+test_stage waits 20 "" "All other slow tests, such as key rotation under faults and 257 nodes" "$unselected_tests"
 
 stage chaos 6 package "The store's consistency under faults" 'make chaos-store PROFILE=dist SECONDS=300'
 stage chaos-cluster 22 package "Workloads, images, fencing and networks under faults" 'make chaos PROFILE=dist MINUTES=20 SEED=$seed'
 stage chaos-overload 25 package "The same with slow CPUs, beside a client that floods the API" \
     'make chaos PROFILE=dist MINUTES=20 SEED=$seed ARGS="--slow-cpu --greedy-client"'
+stage chaos-addresses 12 package "Nodes with two networks that lose their addresses" \
+    'make chaos PROFILE=dist MINUTES=10 SEED=$seed ARGS="--second-interface --remove-address"'
 stage soak 17 package "No resource without a retention period grows under steady churn" 'make soak PROFILE=dist HOURS=0.25'
 stage seeds 10 "" "New seeds of the Raft simulator" 'make sim SEEDS=1500 FROM=$seed'
 stage seeds-cluster 70 "" "New seeds of the cluster simulator, and its planted bugs in random runs" '
@@ -80,12 +82,14 @@ stage fuzz-guided 35 "" "Coverage-guided fuzzing of the hand-written parsers" 'm
 stage vm-upgrade 10 "package build-1b41fc6" "skein upgrade and its rollback, under systemd" 'make vm ARGS=upgrade'
 stage vm-upgrade-data 10 "package build-ab0409d" "An upgrade under load, and a power loss" 'make vm ARGS=upgrade-data'
 stage vm-upgrade-features 15 "package build-469c8bf" "New features on an upgraded cluster's data" 'make vm ARGS=upgrade-features'
+stage rpm 1 package "Installation, upgrade and removal of the .rpm, in a scratch root" 'scripts/setup.sh demo && scripts/rpm-test.sh'
 stage vm-package 5 package "Installation and removal of the package" 'make vm ARGS="takeover removal"'
 stage vm-cluster 20 package "The README's example, devices, memory, drills, shutdown and power loss" \
     'make vm ARGS="example doctor devices memory swap unit network drills shutdown plug reset"'
 stage vm-nfs 10 package "NFS volumes, with an outage of the server" 'make vm ARGS=nfs'
 stage vm-encryption 15 package "WireGuard between nodes, with packet captures" 'make vm ARGS=encryption'
 stage vm-debian13 5 package "Debian 13 with NetworkManager and systemd-resolved" 'make vm ARGS=debian13'
+stage vm-selinux 15 package "Debian 13 with SELinux enforcing and firewalld, and saved rules at boot" 'make vm ARGS=selinux'
 stage vm-arm64 40 package "A cross build, and a cluster of amd64 and arm64" 'make vm ARGS=arm64'
 stage vm-hosts 20 package "No systemd, AppArmor, a second disk, Docker and crun" 'make vm ARGS="minimal host volumes docker kubelet"'
 

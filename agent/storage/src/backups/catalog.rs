@@ -197,14 +197,15 @@ pub fn predecessors<'a>(snapshots: &'a [Snapshot], contents: &BackupContents) ->
 }
 
 /// The claims that the same cluster has saved by themselves since this backup.
-pub fn claims_saved_after(snapshots: &[Snapshot], backup: &Snapshot) -> BTreeSet<String> {
+///
+/// Each comes with the ID of the newest such backup.
+pub fn claims_saved_after(snapshots: &[Snapshot], backup: &Snapshot) -> BTreeMap<String, String> {
     let is_later =
         |other: &&Snapshot| other.time > backup.time && other.tag("cluster") == backup.tag("cluster");
     backups(snapshots)
         .into_iter()
         .filter(is_later)
-        .flat_map(|later| later.tag_values("volume"))
-        .map(String::from)
+        .flat_map(|later| later.tag_values("volume").map(move |claim| (claim.into(), later.summary().id)))
         .collect()
 }
 
@@ -479,6 +480,9 @@ mod tests {
         assert_eq!(newest_with_claim(snapshots, &["a".into()], "default/db").unwrap().id, "m2");
         assert_eq!(newest_of_only_cluster(snapshots).unwrap().id, "m1");
         assert!(find_full(snapshots, "2").is_err());
+
+        let newer_copies = claims_saved_after(snapshots, find_full(snapshots, "1").unwrap());
+        assert_eq!(newer_copies, [("default/db".into(), "2".into())].into());
 
         contents.volumes[0].copy = None;
         assert_eq!(

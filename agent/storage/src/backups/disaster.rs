@@ -3,7 +3,7 @@
 //! The images are restored to this machine at once. The volumes wait for their nodes ([`super::pending`]).
 //! A replicated volume has no copies in the new cluster, so it becomes an [`interim`] one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use agent_cluster::clock;
@@ -32,7 +32,8 @@ pub struct FetchedBackup {
     restic: Restic,
     repository: BackupRepository,
     manifest: Manifest,
-    claims_with_newer_copies: BTreeSet<String>,
+    /// With the IDs of the backups that have those copies.
+    claims_with_newer_copies: BTreeMap<String, String>,
     /// This machine's directory for volumes.
     volumes_directory: String,
     /// The data keys of the backed-up cluster.
@@ -117,8 +118,12 @@ impl FetchedBackup {
             contents.left_out.iter().map(|line| format!("the backup leaves out the volume {line}"));
         let mut warnings: Vec<String> = contents.problems().into_iter().chain(left_out).collect();
 
-        for claim in &self.claims_with_newer_copies {
-            warnings.push(format!("volume {claim} has a newer backup of its own: to use that, run 'skein volume restore' afterwards"));
+        for (claim, id) in &self.claims_with_newer_copies {
+            let (namespace, name) = claim.split_once('/').unwrap_or(("default", claim));
+            warnings.push(format!(
+                "volume {claim} has a newer backup of its own: to use that, run \
+                 'skein volume restore -n {namespace} --backup {id} {name}' afterwards"
+            ));
         }
 
         for saved in &contents.volumes {

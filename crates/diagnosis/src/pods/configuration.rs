@@ -44,6 +44,9 @@ pub fn cause(reader: &Reader<'_>, pod: &Object, container: &str, detail: &str) -
     if detail.contains("runAsNonRoot") {
         Cause::failing("RunsAsRoot", &message)
             .remedy("Set securityContext.runAsUser to a number other than 0")
+    } else if detail.contains("waiting for its data to be restored") {
+        Cause::failing("InvalidContainerConfig", &message)
+            .remedy("Wait for the restore. If it fails, 'skein describe pvc' shows why")
     } else {
         Cause::failing("InvalidContainerConfig", &message)
             .remedy("Correct the pod's spec, or create what it refers to")

@@ -67,7 +67,11 @@ pub fn print_consistency(changed: &[String], tolerated: &[String]) {
             Some(claim) if others.is_empty() => claim,
             _ => ("NAMESPACE", "NAME"),
         };
-        print_lines("Remedy:", &[changed_volume_remedy(namespace, name)]);
+        let remedy = changed_volume_remedy(namespace, name);
+        print_lines(
+            "Remedy:",
+            &[format!("{remedy}. If pauses are on, remove the cause that the backup's warning names")],
+        );
     }
 
     if !tolerated.is_empty() {

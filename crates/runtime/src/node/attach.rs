@@ -8,12 +8,12 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use tokio::net::unix::pipe;
 
 use super::Runtime;
-use super::client::{Shim, ShimError};
+use super::client::Shim;
 use super::exec::ExecError;
 use super::pod::Pod;
 use super::terminal::Terminal;
 use crate::ids::{ContainerName, PodUid};
-use crate::shim::protocol::{Call, Refusal};
+use crate::shim::protocol::Call;
 use crate::state::ContainerStatus;
 
 /// An attached client's streams. Drop `stdin` when the client's input ends.
@@ -59,13 +59,7 @@ impl Runtime {
         let (stderr, their_stderr) = open_pipe()?;
 
         let call = Call::Attach { name: name.clone(), stdin };
-        let fds = match shim.call_with_fds(call, &[their_stdout, their_stderr]).await {
-            Ok((_, fds)) => fds,
-            Err(ShimError::Refused(Refusal::NotRunning | Refusal::UnknownContainer)) => {
-                return Err(ExecError::NotRunning);
-            }
-            Err(error) => return Err(error.into()),
-        };
+        let (_, fds) = shim.call_with_fds(call, &[their_stdout, their_stderr]).await?;
 
         let mut attached = Attached {
             stdin: None,

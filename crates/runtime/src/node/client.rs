@@ -145,7 +145,11 @@ impl Shim {
                 // The socket was not ready after all.
                 Err(_) => {}
                 Ok(Ok(())) => return Ok(()),
-                Ok(Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => return Err(ShimError::Gone),
+                Ok(Err(error))
+                    if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) =>
+                {
+                    return Err(ShimError::Gone);
+                }
                 Ok(Err(error)) => return Err(ShimError::Socket(error)),
             }
         }

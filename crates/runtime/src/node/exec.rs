@@ -42,9 +42,21 @@ pub enum ExecError {
     #[error("{message}")]
     CannotRun { code: i32, message: String },
     #[error(transparent)]
-    Shim(#[from] ShimError),
+    Shim(ShimError),
     #[error("exec: {0}")]
     Io(#[from] io::Error),
+}
+
+impl From<ShimError> for ExecError {
+    fn from(error: ShimError) -> ExecError {
+        match error {
+            // A shim is stopped when its pod has finished, which may be during the call.
+            ShimError::Gone | ShimError::Refused(Refusal::NotRunning | Refusal::UnknownContainer) => {
+                ExecError::NotRunning
+            }
+            error => ExecError::Shim(error),
+        }
+    }
 }
 
 /// Drop `stdin` to close it. Both outputs end when every process that holds them has exited. With a terminal,
@@ -127,9 +139,6 @@ impl Inner {
 
         let fds = match response {
             Ok((_, fds)) => fds,
-            Err(ShimError::Refused(Refusal::NotRunning | Refusal::UnknownContainer)) => {
-                return Err(ExecError::NotRunning);
-            }
             Err(ShimError::Refused(Refusal::Runtime { code, message })) => {
                 // libcontainer does not report which call failed, so check the working directory here.
                 let failure = match cwd {

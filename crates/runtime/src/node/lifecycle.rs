@@ -267,7 +267,6 @@ impl Inner {
         drop(exec_call);
 
         response.map(drop).map_err(|error| match error {
-            ShimError::Refused(Refusal::NotRunning | Refusal::UnknownContainer) => ExecError::NotRunning,
             ShimError::Refused(Refusal::Runtime { code, message }) => {
                 ExecError::CannotRun { code: failure_exit_code(code, &message), message }
             }

@@ -53,7 +53,9 @@ pub fn cp_port_forward_and_attach_cross_nodes(world: &World) {
 
     let attach = world.host(0).command(["skein", "attach", "-i", "reached"]).stdin("two\n").run().unwrap();
     assert_eq!((attach.stdout.as_str(), attach.end), ("got two\n", End::Code(7)), "{}", attach.stderr);
-    assert!(world.fails(0, &["skein", "attach", "reached"]).contains("not running"));
+
+    let error = world.fails(0, &["skein", "attach", "reached"]);
+    assert!(error.contains("not running"), "{error}");
 }
 
 /// Such pods respond from the node's own address.

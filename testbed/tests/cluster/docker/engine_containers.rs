@@ -183,10 +183,13 @@ pub fn stop_and_restart_take_a_signal(world: &World) {
 pub fn top_stats_and_export_describe_a_container(world: &World) {
     run(world, "described", "-v /data small:1 httpd -f -h /www");
 
-    let table = send(world, "GET /containers/described/top?ps_args=aux");
+    // A process has no command line until its program is loaded.
+    let top = || send(world, "GET /containers/described/top?ps_args=aux");
+    world.until("the program is loaded", || top()["Processes"][0][10] == "httpd -f -h /www");
+
+    let table = top();
     assert_eq!(table["Titles"][2], "%CPU");
     assert_eq!(table["Processes"].as_array().unwrap().len(), 1, "{table}");
-    assert_eq!(table["Processes"][0][10], "httpd -f -h /www");
 
     let sorted = send(world, "GET /containers/described/top?ps_args=-eo+pid,comm+--sort+pid");
     assert_eq!(sorted["Processes"], json!([[table["Processes"][0][1], "httpd"]]));

@@ -374,7 +374,7 @@ impl Images {
 
         let primary_image = loaded_images.remove(0);
         let loaded = Loaded { others: loaded_images, ..primary_image };
-        let pulled_by = pull_request.namespace.as_deref().filter(|_| registry.has_credentials());
+        let pulled_by = if registry.has_credentials() { pull_request.namespace.as_deref() } else { None };
         let mut annotations = Vec::from_iter(pulled_by.map(|namespace| (PULLED_BY, namespace)));
         annotations.extend(pulled.map(|pulled| (PULLED, pulled.as_str())));
 

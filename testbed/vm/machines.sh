@@ -19,7 +19,7 @@ power_on() { is_on "$1" || testbed start "host$1" >/dev/null; }
 power_on_all() { testbed start >/dev/null; }
 pull_the_plug() { ! is_on "$1" || testbed kill "host$1" >/dev/null; }
 # Replaces all machines by new ones, powered off. The argument lists their systems.
-forget_all() { testbed down >/dev/null && testbed up --driver qemu --bare --nodes 3 ${1:+--system "$1"} >/dev/null; }
+forget_all() { testbed down >/dev/null && testbed up --driver qemu --bare --nodes "${machine_count:-3}" ${1:+--system "$1"} >/dev/null; }
 
 # in_parallel FUNCTION MACHINE…: calls the function for all of these machines at once. Fails if any call fails.
 in_parallel() {

@@ -12,7 +12,16 @@ install_selinux_packages() {
     apt-get update -q
     apt-get install -qy --no-install-recommends selinux-policy-default policycoreutils firewalld conntrack
     apt-get clean
-    rm /usr/sbin/policy-rc.d
+    # With package lists, apt would try to fetch what skein recommends, and the machines reach no mirror.
+    rm /usr/sbin/policy-rc.d /var/lib/apt/lists/*_*
+
+    # The base disk writes NetworkManager's connection from a shell, which gives it the wrong label.
+    printf '[Service]\nExecStartPre=restorecon -R /run/NetworkManager\n' >/etc/systemd/system/NetworkManager.service.d/label.conf
+
+    # Debian's policy drops firewalld's responses, both to root's firewall-cmd and to the check in its own unit.
+    echo '(allow firewalld_t unconfined_t (dbus (send_msg)))' >/run/firewall-cmd.cil
+    semodule --noreload --install /run/firewall-cmd.cil
+    printf '[Service]\nExecStartPost=\nTimeoutStartSec=10min\n' | install -D -m 0644 /dev/stdin /etc/systemd/system/firewalld.service.d/start.conf
 
     systemctl enable firewalld
     sed -i 's/^SELINUX=.*/SELINUX=enforcing/' /etc/selinux/config
@@ -114,9 +123,10 @@ check_selinux() {
 
     testbed down >/dev/null
     prepare_selinux
-    machine_cache=$SELINUX_CACHE forget_all debian-13
+    machine_count=2 machine_cache=$SELINUX_CACHE forget_all debian-13
     serve_outside
     push_busybox amd64
+    power_on_all
     in_parallel install_behind_firewalld 1 2
 
     join=$(on 1 skein init | grep -o 'skein join .*')

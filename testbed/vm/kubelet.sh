@@ -15,6 +15,8 @@ check_kubelet() {
     kubelet_port_53
     kubelet_life_cycle skein
     kubelet_life_cycle crun
+    kubelet_device skein
+    kubelet_device crun
 
     quietly 1 'systemctl stop skein && skein node reset --yes'
     expect "kubelet: left in /var/log after a reset" "$(on 1 find /var/log -maxdepth 1 -name pods -o -name containers)" ""
@@ -95,4 +97,23 @@ kubelet_life_cycle() {
 
     remove "$name"
     says "kubelet: $1: a graceful stop" stopped 1 "cat /srv/$name"
+}
+
+# A CDI device under cgroup v2's device filter. The machine's disk stands in for it.
+kubelet_device() {
+    local name=device-$1
+
+    on 1 'install -D -m 0644 /dev/stdin /var/run/cdi/disk.yaml' <<<'{cdiVersion: 0.6.0, kind: example.com/disk, devices: [{name: a, containerEdits: {
+        deviceNodes: [{path: /dev/lent, hostPath: /dev/vda, permissions: r}],
+        hooks: [{hookName: createContainer, path: /usr/bin/touch, args: [touch, /srv/hooked]}]}}]}'
+    within 30 "the device is published" quietly 1 'skein get node host1 -o json | grep example.com/disk' >/dev/null
+
+    pod "$name" host1 'exec sleep 100000' "runtimeClassName: $1, terminationGracePeriodSeconds: 0" 'resources: {limits: {example.com/disk: 1}}'
+    started "$name"
+    quietly 1 'rm /srv/hooked && systemctl daemon-reload'
+
+    says "kubelet: $1: bytes read from a CDI device" 512 1 "skein exec $name -- head -c512 /dev/lent | wc -c"
+    expect "kubelet: $1: opening it for writing" \
+        "$(refusal on 1 "skein exec $name -- sh -c ': >>/dev/lent'" </dev/null | grep -o 'not permitted')" "not permitted"
+    remove "$name"
 }

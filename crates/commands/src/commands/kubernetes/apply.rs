@@ -1,5 +1,6 @@
 //! `skein apply`: creates or updates objects from manifests.
 
+mod prune;
 mod server_side;
 
 use std::path::PathBuf;
@@ -15,6 +16,7 @@ use super::{discovery, resources, rollout};
 use crate::client::{Client, ClientError};
 use crate::commands::{CommandError, Scope};
 use crate::output;
+pub use prune::Pruning;
 pub use server_side::Ownership;
 
 /// Holds the last applied document. This is kubectl's annotation, so both tools can manage the same object.
@@ -43,6 +45,8 @@ pub struct Apply {
     rollback_on_failure: bool,
     #[command(flatten)]
     ownership: Ownership,
+    #[command(flatten)]
+    pruning: Pruning,
 }
 
 /// What unknown fields mean, by kubectl's words.
@@ -143,8 +147,11 @@ impl Apply {
         let mut guarded_deployments = Vec::new();
         let mut resolver = Resolver::new(client, &self.scope, is_dry_run);
 
+        let objects = self.pruning.objects(&self.files, &self.more, "apply", &self.scope)?;
+        let mut set = self.pruning.open(client, &self.scope, is_dry_run).await?;
+
         // As with kubectl, an object that fails to apply does not affect the others.
-        for object in self.files.objects(&self.more, "apply", &self.scope)? {
+        for object in objects {
             let mut object = match resolver.resolve(object).await? {
                 Ok(object) => object,
                 Err(manifest_error) => {
@@ -158,10 +165,17 @@ impl Apply {
                 output::warn(&format!("{}: duplicate field {field}; the last value is used", object.source));
             }
 
+            if let Some(set) = &mut set {
+                set.add(&mut object).await?;
+            }
+
             let is_guarded = self.rollback_on_failure && opt_into_rollback(&mut object);
             match applier.apply(client, &object).await {
                 Ok(applied) => {
                     println!("{} {}{note}", resources::title(object.kind, &object.name), applied.outcome());
+                    if let Some(set) = &mut set {
+                        set.keep(object.kind, &applied);
+                    }
                     if is_guarded {
                         guarded_deployments.push(applied.after);
                     }
@@ -178,22 +192,34 @@ impl Apply {
             output::warn("--rollback-on-failure has no effect: the manifests contain no Deployment");
         }
 
-        let mut rolled_out = true;
-        if !is_dry_run {
-            for deployment in guarded_deployments {
-                if let Err(error) = rollout::await_outcome(client, deployment).await {
-                    output::error(&error);
-                    rolled_out = false;
-                }
-            }
+        // A Deployment that was rolled back may still use the objects that would be pruned.
+        let rolled_out = is_dry_run || await_rollouts(client, guarded_deployments).await;
+        let consequence = if set.is_some() { ", so nothing was pruned" } else { "" };
+        if !all_applied {
+            return Err(CommandError::Failed(format!("some resources could not be applied{consequence}")));
+        }
+        if !rolled_out {
+            return Err(CommandError::Failed(format!("some rollouts did not succeed{consequence}")));
         }
 
-        match (all_applied, rolled_out) {
-            (true, true) => Ok(()),
-            (true, false) => Err(CommandError::Failed("some rollouts did not succeed".into())),
-            (false, _) => Err(CommandError::Failed("some resources could not be applied".into())),
+        match set {
+            Some(set) => set.prune().await,
+            None => Ok(()),
         }
     }
+}
+
+/// Returns whether all rollouts succeeded.
+async fn await_rollouts(client: &Client, deployments: Vec<Value>) -> bool {
+    let mut rolled_out = true;
+    for deployment in deployments {
+        if let Err(error) = rollout::await_outcome(client, deployment).await {
+            output::error(&error);
+            rolled_out = false;
+        }
+    }
+
+    rolled_out
 }
 
 /// Annotates a Deployment for automatic rollback. Returns whether the object is one.

@@ -10,7 +10,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use similar::TextDiff;
 
-use super::apply::{Applied, Applier, LAST_APPLIED, Ownership};
+use super::apply::{Applied, Applier, LAST_APPLIED, Ownership, Pruning};
 use super::files::{Files, Resolver};
 use super::resources;
 use crate::client::Client;
@@ -23,6 +23,8 @@ const EXIT_FAILED: u8 = 2;
 
 #[derive(Debug, Args)]
 #[command(mut_arg("output", |arg| arg.conflicts_with("Files").help("Output format of a container's changed files")))]
+#[command(mut_arg("prune", |arg| arg.help("Also show what 'apply --prune' would delete")))]
+#[command(mut_arg("prune_data", |arg| arg.help("Also show what 'apply --prune-data' would delete")))]
 pub struct Diff {
     #[command(flatten)]
     files: Files,
@@ -33,6 +35,8 @@ pub struct Diff {
     scope: Scope,
     #[command(flatten)]
     ownership: Ownership,
+    #[command(flatten)]
+    pruning: Pruning,
     #[command(flatten)]
     output: ListOutput,
 }
@@ -49,7 +53,9 @@ impl Diff {
             let is_file = |name: &str| [".yaml", ".yml", ".json"].iter().any(|end| name.ends_with(end));
             let usage = "use 'skein diff CONTAINER' to list a container's changed files, or 'skein diff -f FILE' to compare manifests with the cluster";
             let name = name
-                .filter(|name| !is_file(name) && self.ownership == Ownership::default())
+                .filter(|name| {
+                    !is_file(name) && self.ownership == Ownership::default() && !self.pruning.prune
+                })
                 .ok_or(CommandError::Failed(usage.into()))?;
             crate::commands::docker::containers::diff(
                 client,
@@ -62,10 +68,13 @@ impl Diff {
             return Ok(0);
         }
 
+        let objects = self.pruning.objects(&self.files, &self.more, "diff", &self.scope)?;
+        let mut set = self.pruning.open(client, &self.scope, true).await?;
+
         let mut applier = Applier::dry_run().with_ownership(self.ownership);
         let mut exit_code = 0;
-        for object in self.files.objects(&self.more, "diff", &self.scope)? {
-            let object = match resolver.resolve(object).await? {
+        for object in objects {
+            let mut object = match resolver.resolve(object).await? {
                 Ok(object) => object,
                 Err(manifest_error) => {
                     exit_code = report_failure(&manifest_error);
@@ -73,8 +82,16 @@ impl Diff {
                 }
             };
 
+            if let Some(set) = &mut set {
+                set.add(&mut object).await?;
+            }
+
             match applier.apply(client, &object).await {
                 Ok(applied) => {
+                    if let Some(set) = &mut set {
+                        set.keep(object.kind, &applied);
+                    }
+
                     let prefix =
                         if object.kind.namespaced { format!("{}/", object.namespace) } else { String::new() };
                     let title = prefix + &resources::title(object.kind, &object.name);
@@ -84,6 +101,17 @@ impl Diff {
                 }
                 Err(error) if error.is_unreachable() => return Err(error.into()),
                 Err(error) => exit_code = report_failure(&format!("{}: {error}", object.source)),
+            }
+        }
+
+        if let Some(set) = set
+            && exit_code != EXIT_FAILED
+        {
+            for live in set.plan().await?.pruned {
+                let title = live.to_string();
+                let deletion = Applied { before: Some(live.object.0), after: Value::Null };
+                output::raw(&difference(live.kind, &title, deletion));
+                exit_code = EXIT_DIFFERENT;
             }
         }
 

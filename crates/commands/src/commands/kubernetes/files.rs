@@ -60,6 +60,24 @@ pub struct ManifestError {
     unknown_kind: Option<Box<(String, Manifest)>>,
 }
 
+/// What the files of one command contain.
+pub struct Contents {
+    pub objects: Vec<ParsedObject>,
+    /// The names of the files without any object.
+    pub empty_files: Vec<String>,
+}
+
+impl Contents {
+    /// Fails if there are none.
+    pub fn into_objects(self) -> Result<Vec<ParsedObject>, CommandError> {
+        if self.objects.is_empty() {
+            Err(CommandError::Failed("the files contain no objects".into()))
+        } else {
+            Ok(self.objects)
+        }
+    }
+}
+
 impl Files {
     pub fn are_given(&self) -> bool {
         !self.named.is_empty() || self.kustomization.is_some()
@@ -72,6 +90,10 @@ impl Files {
         verb: &str,
         scope: &Scope,
     ) -> Result<Vec<ParsedObject>, CommandError> {
+        self.contents(more, verb, scope)?.into_objects()
+    }
+
+    pub fn contents(&self, more: &[PathBuf], verb: &str, scope: &Scope) -> Result<Contents, CommandError> {
         if let Some(directory) = &self.kustomization {
             let directory = directory.display();
             let text =
@@ -80,9 +102,14 @@ impl Files {
         }
 
         let mut objects = Vec::new();
+        let mut empty_files = Vec::new();
         for path in self.named.iter().chain(more) {
             for (name, bytes) in self.read(path)? {
-                objects.extend(parse(&name, &bytes, scope));
+                let parsed = parse(&name, &bytes, scope);
+                if parsed.is_empty() {
+                    empty_files.push(name);
+                }
+                objects.extend(parsed);
             }
         }
 
@@ -90,11 +117,7 @@ impl Files {
             !parsed.as_ref().is_ok_and(|object| object.kind == CustomResourceDefinition::KIND)
         });
 
-        if objects.is_empty() {
-            Err(CommandError::Failed("the files contain no objects".into()))
-        } else {
-            Ok(objects)
-        }
+        Ok(Contents { objects, empty_files })
     }
 
     /// Reads the files at a path, with their names.

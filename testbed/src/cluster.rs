@@ -106,7 +106,11 @@ impl Cluster {
 
         let env = if config.allow_pulls { proxy::environment() } else { Vec::new() };
         let driver: Box<dyn Driver> = match config.driver {
-            DriverKind::Namespaces => Box::new(namespaces::Namespaces::new(Arc::clone(&testbed), env)?),
+            DriverKind::Namespaces => Box::new(namespaces::Namespaces::new(
+                Arc::clone(&testbed),
+                env,
+                config.machines.is_upgradable,
+            )?),
             DriverKind::Qemu => Box::new(qemu::Qemu::new(
                 Arc::clone(&testbed),
                 &images::cache().join("vm"),

@@ -37,7 +37,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The path of the agent's data inside a host.
 const DATA_DIRECTORY: &str = "/var/lib/skein";
 /// The path of the skein binary inside a host.
-const SKEIN_PATH: &str = "/usr/local/bin/skein";
+pub(crate) const SKEIN_PATH: &str = "/usr/local/bin/skein";
 
 /// An operation on a host failed.
 #[derive(Debug, thiserror::Error)]

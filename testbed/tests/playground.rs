@@ -200,6 +200,10 @@ fn invalid_commands_are_refused(play: &Playground) {
     play.assert_refused("up", "already running");
     play.assert_refused("kill host9", "the nodes are host1, host2, host3");
     play.assert_refused("start host1", "already running");
+    play.assert_refused("shell host1 skein upgrade /usr/local/bin/skein", "up --upgradable");
+
+    let outside = play.skein("upgrade skein --backups backups").output().unwrap();
+    assert!(String::from_utf8_lossy(&outside.stderr).contains("run the command on a node"), "{outside:?}");
 }
 
 fn kubeconfigs_are_renewed(play: &Playground) {
@@ -480,6 +484,33 @@ fn clock_fault_offsets_only_skein_across_reboots() {
     play.run_ok("heal");
     assert_eq!(days_from_now(agent_time().as_second()), 0);
     assert_eq!(play.status()["faults"], serde_json::json!([]));
+}
+
+#[test]
+fn upgrade_is_rehearsed_on_copies_of_the_binary() {
+    let play = Playground::new();
+    ok(play.program("sh").args(["-ec", "strip -o original skein; rm skein; cp original skein"]));
+    play.run_ok("up --nodes 2 --upgradable");
+
+    // With a container, the first agent's sync delayer outlives it.
+    deploy_web(&play);
+    ok(&mut play.skein("rollout status daemonset/web"));
+
+    let output =
+        play.run_on("host1", "cd /srv; { cat /usr/local/bin/skein; echo newer; } >new; skein upgrade new");
+    assert!(output.ends_with("All 2 nodes run the new binary."), "{output}");
+
+    play.run_ok("add");
+    play.run_ok("reboot host2");
+    play.wait_ready(3);
+    for node in ["host1", "host2", "host3"] {
+        let agent = "$(dirname $(grep -als 'skein.[a]gent' /proc/[0-9]*/cmdline | head -1))";
+        assert_eq!(play.run_on(node, &format!("tail -c 6 {agent}/exe")), "newer", "{node}");
+    }
+
+    play.run_ok("down");
+    ok(play.program("cmp").args(["skein", "original"]));
+    assert!(!play.path("cluster/host1/srv").exists());
 }
 
 #[test]

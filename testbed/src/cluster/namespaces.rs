@@ -11,7 +11,7 @@ use scenario::fault::Percent;
 use super::driver::{self, Driver};
 use super::error::{ClusterError, file_error};
 use crate::formation::AGENT_SOCKET;
-use crate::host::Host;
+use crate::host::{Host, SKEIN_PATH};
 use crate::process::Output;
 use crate::testbed::Testbed;
 use crate::wire::Bind;
@@ -20,11 +20,14 @@ use crate::wire::Bind;
 const DISK_BYTES: u64 = 16 << 30;
 /// Where a node sees its sync delay, in a file named after it.
 const SETTINGS_DIRECTORY: &str = "/run/testbed";
+/// An upgradable node's binary, below its /srv, which survives a reboot.
+const OWN_BINARY: &str = ".bin/skein";
 
 pub struct Namespaces {
     testbed: Arc<Testbed>,
     /// The agents' proxy variables. Empty if pulls are not allowed.
     proxy_environment: Vec<String>,
+    is_upgradable: bool,
 }
 
 /// The directory of settings that all nodes can read.
@@ -46,10 +49,34 @@ pub fn shell_command(init: i32, name: &str, command: &[String]) -> Vec<String> {
 }
 
 impl Namespaces {
-    pub fn new(testbed: Arc<Testbed>, proxy: Vec<String>) -> Result<Namespaces, ClusterError> {
+    pub fn new(
+        testbed: Arc<Testbed>,
+        proxy: Vec<String>,
+        is_upgradable: bool,
+    ) -> Result<Namespaces, ClusterError> {
         let directory = settings_bind(testbed.directory()).source;
         fs::create_dir(&directory).map_err(file_error(&directory))?;
-        Ok(Namespaces { testbed, proxy_environment: proxy })
+        Ok(Namespaces { testbed, proxy_environment: proxy, is_upgradable })
+    }
+
+    /// Gives a new node the binary of a running one, because an upgraded cluster may refuse the original. It is never
+    /// a link, through which the node could write to the user's file.
+    fn copy_binary(&self, host: &Host) -> Result<(), ClusterError> {
+        let binary_of = |host: &Host| host.srv_path().join(OWN_BINARY);
+        let target = binary_of(host);
+        if target.exists() {
+            return Ok(());
+        }
+
+        let source = match self.testbed.hosts().iter().find(|other| other.is_up()) {
+            Some(other) => binary_of(other),
+            None => self.testbed.skein().ok_or(ClusterError::NoSkein)?.to_path_buf(),
+        };
+
+        let partial = target.with_extension("partial");
+        fs::create_dir_all(target.with_file_name("")).map_err(file_error(&target))?;
+        fs::copy(source, &partial).map_err(file_error(&partial))?;
+        fs::rename(&partial, &target).map_err(file_error(&target))
     }
 }
 
@@ -63,9 +90,19 @@ impl Driver for Namespaces {
             driver::run_tool(host, "mkfs.ext4", "e2fsprogs", |mkfs| mkfs.args(options).arg(&disk))?;
         }
 
+        if self.is_upgradable {
+            self.copy_binary(host)?;
+        }
+
         host.wait_for_disk_release()?;
         host.boot()?;
         host.run_ok(["ip", "link", "set", "eth0", "address", &driver::hardware_address(host)])?;
+
+        // Both change only the node's private root.
+        if self.is_upgradable {
+            host.run_ok(["umount", "--lazy", SKEIN_PATH])?;
+            host.run_ok(["ln", "-sf", &format!("/srv/{OWN_BINARY}"), SKEIN_PATH])?;
+        }
 
         if !self.proxy_environment.is_empty() {
             host.run_ok(["rm", "/etc/skein/certs.d/_default/hosts.toml"])?;
@@ -95,7 +132,16 @@ impl Driver for Namespaces {
         let mut argv = vec!["env"];
         argv.extend(self.proxy_environment.iter().map(String::as_str));
         argv.extend(["/usr/local/bin/testbed", "delay-syncs", &delay_path]);
-        argv.extend(["/usr/local/bin/skein", "agent", "--cgroup-parent", &cgroup_parent]);
+
+        // The process that delays syncs keeps this command line, and outlives the agent. `skein upgrade` of every
+        // release would take it for the agent if the line contained "skein agent".
+        if self.is_upgradable {
+            argv.extend(["sh", "-c", r#"exec "$0" agent "$@""#, SKEIN_PATH]);
+        } else {
+            argv.extend([SKEIN_PATH, "agent"]);
+        }
+        argv.extend(["--cgroup-parent", &cgroup_parent]);
+
         host.run_ok(["rm", "-f", AGENT_SOCKET])?;
         host.start_program_as_agent(argv.into_iter().map(str::to_owned).collect(), true)?;
 

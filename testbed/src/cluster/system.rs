@@ -29,6 +29,10 @@ pub struct Machines {
     #[arg(long = "second-interface")]
     #[serde(default)]
     pub has_second_interface: bool,
+    /// Give every node its own copy of the skein binary, which 'skein upgrade' can replace. Virtual machines always have one.
+    #[arg(long = "upgradable")]
+    #[serde(default)]
+    pub is_upgradable: bool,
 }
 
 /// The hardware of every virtual machine.

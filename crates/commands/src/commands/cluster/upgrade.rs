@@ -4,6 +4,7 @@
 //! (`upgrade/step.sh`): agents of every release support both, and a pod outlives an agent that fails to start.
 
 mod image;
+mod preflight;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt;
@@ -59,10 +60,15 @@ fn node_timeout(text: &str) -> Result<u64, String> {
 
 impl Upgrade {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let refusal = |reason: String| CommandError::Failed(format!("nothing was upgraded: {reason}"));
+        if let Some(obstacle) = preflight::find_obstacle(client.socket()).await {
+            return Err(refusal(obstacle.to_string()));
+        }
+
         let binaries =
             self.files.iter().map(|file| image::read_binary(file)).collect::<Result<Vec<_>, _>>()?;
-        let refusal = |reason| CommandError::Failed(format!("nothing was upgraded: {reason}"));
         remove_finished_pod(client).await.map_err(refusal)?;
+        super::reboot::ensure_idle(client).await.map_err(refusal)?;
 
         let status = retry_for(10, async || healthy_status(client).await).await.map_err(refusal)?;
         let architectures = architectures(client, &status).await?;

@@ -60,7 +60,7 @@ chmod 755 "$file.new" "$file.old"
 sync "$file.new" "$file.old"
 "$file.new" version >/dev/null || fail "the new binary does not run on that node; nothing was changed"
 ! $has_stand_in || { sleep 1; kill -0 "$stand_in"; } || fail "the stand-in for the agent failed to start; nothing was changed"
-mv "$file.new" "$file"
+mv "$file.new" "$file" || fail "$file cannot be replaced: make it an ordinary file; nothing was changed"
 restart
 if comes_up; then sync "${file%/*}"; echo upgraded; exit; fi
 mv "$file.old" "$file"

@@ -60,6 +60,13 @@ prepare() {
     mkdir -p /etc/skein/certs.d/localhost:5000
     printf 'server = "https://%s:5000"\nskip_verify = true\n' "$address" >/etc/skein/certs.d/localhost:5000/hosts.toml
 
+    # Each pull with a node login has a helper of its own name, which links to this.
+    mkdir -p /etc/skein/logins.d
+    install /dev/stdin /srv/credential-helper <<SCRIPT
+#!/bin/sh
+echo '{"Username": "$registry_user", "Secret": "soak-password"}'
+SCRIPT
+
     apply <<YAML
 {apiVersion: v1, kind: Pod, metadata: {name: steady, labels: {app: steady}}, spec: {containers: [
   {$container, command: [sh, -c, "echo started; httpd -f -p 8080 -h /www"],
@@ -156,17 +163,43 @@ repeat_load() {
     prints error skein image load "$directory/image.tar"
 }
 
+push() {
+    skopeo --insecure-policy copy --quiet --preserve-digests --dest-tls-verify=false --dest-creds "$registry_user:soak-password" \
+        oci-archive:/srv/small.tar "docker://$address:5000/$1"
+}
+
 repeat_push_and_pull() {
     local image=$registry_user/app:$name
     export DOCKER_CONFIG=$directory
 
-    skopeo --insecure-policy copy --quiet --preserve-digests --dest-tls-verify=false --dest-creds "$registry_user:soak-password" \
-        oci-archive:/srv/small.tar "docker://$address:5000/$image"
+    push "$image"
     skein login localhost:5000 --username "$registry_user" --password-stdin <<<soak-password
     skein pull "localhost:5000/$image"
 
     prints "localhost:5000/$image" skein image ls
     skein rmi "localhost:5000/$image" "registry.skein:5000/$image"
+}
+
+repeat_node_login() {
+    local image=$registry_user/$name
+    local helper=/usr/local/bin/docker-credential-$name
+    local login=/etc/skein/logins.d/$name.toml
+
+    push "$image:1"
+    ln -s /srv/credential-helper "$helper"
+    printf 'registry = "localhost:5000/%s"\nnamespaces = ["default"]\nhelper = "%s"\n' "$image" "$name" >"$login.new"
+    mv "$login.new" "$login"
+
+    apply <<YAML
+{apiVersion: v1, kind: Pod, metadata: {name: $name}, spec: {$pod, nodeName: $HOSTNAME, restartPolicy: Never,
+  containers: [{name: c, image: "localhost:5000/$image:1", command: ["true"]}]}}
+YAML
+    eventually prints Succeeded api "/api/v1/namespaces/default/pods/$name"
+
+    skein delete pod "$name"
+    rm "$login" "$helper"
+    eventually skein rmi "localhost:5000/$image:1"
+    skein rmi "registry.skein:5000/$image:1"
 }
 
 repeat_exec() {
@@ -200,6 +233,20 @@ YAML
     prints 'status 502' skein why "ingress/$name"
     skein delete ingress "$name"
     prints problems skein why --all-namespaces --output json
+}
+
+repeat_revoked_token() {
+    skein token create | grep -o 'skein1[.].*' >"$directory/token"
+    # The removal of a node may have invalidated it.
+    skein token rm --ignore-not-found - <"$directory/token"
+    prints 'not found' skein token rm - <"$directory/token"
+}
+
+repeat_prune() {
+    local apply=(skein apply --prune --applyset "$name" -f -)
+    "${apply[@]}" <<<"{apiVersion: v1, kind: ConfigMap, metadata: {name: $name-old}}"
+    prints "$name-old pruned" "${apply[@]}" <<<"{apiVersion: v1, kind: ConfigMap, metadata: {name: $name}}"
+    skein delete "configmap/$name" "secret/$name"
 }
 
 repeat_receiver() {
@@ -304,6 +351,13 @@ maintain_backup() {
     skein run --rm --volume "$name:/data" small:1 busybox rm /data/file
     eventually skein volume restore "$name" --yes
     check_and_remove_volume
+}
+
+# Runs alone, because a node that is joining or leaving would refuse the plan.
+maintain_reboot_plan() {
+    eventually skein node reboot --all --if-required --dry-run
+    skein node reboot --status
+    skein node reboot-window off
 }
 
 mkdir "$directory"

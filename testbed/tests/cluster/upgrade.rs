@@ -34,28 +34,33 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A cluster whose nodes have the release installed.
 fn cluster_of_release(release: Release) -> World {
+    let world = unjoined_hosts_of_release(release, HOSTS);
+    world.form_cluster();
+    assert_eq!(world.status(0).unwrap()["version"]["cluster"], release.cluster_version);
+
+    world
+}
+
+fn unjoined_hosts_of_release(release: Release, hosts: usize) -> World {
     let commit = release.commit;
     let source = images::cache().join("released").join(commit).join("skein");
     assert!(source.exists(), "there is no binary of the release: run scripts/released.sh {commit}");
 
-    let mut config = World::config(HOSTS, "upgrade");
+    let mut config = World::config(hosts, "upgrade");
     config.binds.push(Bind { source, target: OLD_BINARY.into(), writable: false });
 
     // Commands also use the installed binary.
     config.env.push(("PATH".into(), "/srv/bin:/usr/sbin:/usr/bin:/sbin:/bin".into()));
 
     let world = World::with_config(config);
-    for index in 0..HOSTS {
+    for index in 0..hosts {
         install(&world, index, OLD_BINARY);
         start_installed_agent(&world, index);
     }
 
-    for index in 0..HOSTS {
+    for index in 0..hosts {
         world.wait_for_unjoined_agent(index);
     }
-
-    world.form_cluster();
-    assert_eq!(world.status(0).unwrap()["version"]["cluster"], release.cluster_version);
 
     world
 }

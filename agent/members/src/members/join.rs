@@ -33,7 +33,7 @@ const TOKEN_CLOCK_SKEW_S: i64 = 86_400;
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     #[error(
-        "the join token is unknown, has expired, or was invalidated when a node was removed: create a new one with 'skein token create' on a cluster node"
+        "the join token is unknown, has expired, was revoked, or was invalidated when a node was removed: create a new one with 'skein token create' on a cluster node"
     )]
     Token,
     #[error(
@@ -310,6 +310,7 @@ fn removal_transaction(view: &View, member: &Member, voters: &[NodeId]) -> Trans
         .chain(tokens);
 
     let plan = keys.fold(plan, |plan, key| plan.delete(&key));
+    let plan = super::former_members::record(plan, view, &member.name);
     rotation::with_removal(plan, view, &member.name).build()
 }
 

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// An item of the response of `GET tokens`. The token itself is not stored.
+/// An item of the response of `GET tokens`, and of a revocation. The token itself is not stored.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct JoinTokenInfo {
@@ -11,4 +11,13 @@ pub struct JoinTokenInfo {
     pub id: String,
     pub expires: Timestamp,
     pub no_voter: bool,
+}
+
+impl JoinTokenInfo {
+    /// The hex digits of a secret's hash that identify its token.
+    pub const ID_DIGITS: usize = 12;
+
+    pub fn is_id(text: &str) -> bool {
+        text.len() == Self::ID_DIGITS && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    }
 }

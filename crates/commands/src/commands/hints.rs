@@ -20,9 +20,8 @@ const NOMAD_JOB: Hint = Instead("write a Kubernetes Deployment or Job, then run 
 const SEARCH: Hint = Instead("search on the website of the registry, then run 'skein pull IMAGE'");
 const INIT: Hint = Instead("'skein init' creates a cluster with this machine as its first node");
 const JOIN: Hint = Instead("'skein token create' prints the command that joins another node");
-const TOKENS_EXPIRE: Hint = Instead("a join token expires after one hour, or when a node is removed");
 const LEAVE: Hint = Instead("to remove a node, run 'skein node drain NAME', then 'skein node rm NAME'");
-const REBOOT: Hint = Instead("run 'reboot' on the node itself, one node at a time");
+const REBOOT: Hint = Instead("'skein node reboot NAME' drains and reboots a machine, and 'systemctl restart skein' restarts only its agent");
 const NODES: Hint = Instead("'skein node ls' lists the nodes");
 const STATUS: Hint = Instead("'skein cluster status' shows the cluster and its nodes");
 const SNAPSHOT: Hint = Instead("'skein snapshot save FILE' saves the cluster state to a file");
@@ -153,8 +152,6 @@ const HINTS: &[(&str, Hint)] = &[
     ("crictl", Instead("'skein ps' lists containers, and 'skein images' lists images")),
     ("ctr", Instead("'skein ps' lists containers, and 'skein images' lists images")),
     ("etcd-snapshot", SNAPSHOT),
-    ("token delete", TOKENS_EXPIRE),
-    ("token rm", TOKENS_EXPIRE),
     ("secrets-encrypt", Instead("Secrets are always encrypted")),
     ("check-config", Instead("'skein doctor' checks the nodes and reports problems")),
     // uncloud and others
@@ -166,7 +163,6 @@ const HINTS: &[(&str, Hint)] = &[
     ("machine", NODES),
     ("deploy", Instead("use 'skein apply -f FILE'")),
     ("node add", JOIN),
-    ("node reboot", REBOOT),
     ("node restart", REBOOT),
     ("cluster init", INIT),
     ("cluster create", INIT),

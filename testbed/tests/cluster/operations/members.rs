@@ -333,6 +333,8 @@ fn failed_joins_change_nothing_and_name_the_remedy() {
     );
 
     world.run(0, &["skein", "init"]);
+    revoked_tokens_are_refused(&world);
+
     // `join[4]` is the token.
     let join = world.join_command(0);
     let other_cluster = format!("skein1.{}.{}", "0".repeat(64), "a".repeat(32));
@@ -363,4 +365,30 @@ fn failed_joins_change_nothing_and_name_the_remedy() {
         world.status(1).is_some_and(|status| status["members"].as_array().map_or(0, Vec::len) == 2)
     });
     assert!(refusal(0, &["skein", "init"]).contains("is already a member of a cluster"));
+}
+
+/// The first host has just run `init`, and the second has not joined.
+fn revoked_tokens_are_refused(world: &World) {
+    let ids = || expect_success(world, 0, "skein token ls | sed 1d | cut -c-12");
+    let first_id = ids();
+
+    let join = world.join_command(0);
+    let token = &join[4];
+    expect_exit(world, 0, &format!("skein token rm {token} rubbish"), 2, "nothing was revoked");
+    expect_exit(world, 0, &format!("echo {token} | skein token rm -"), 0, " revoked");
+    expect_exit(world, 1, &join.join(" "), 1, "was revoked");
+    assert_eq!(ids(), first_id);
+
+    expect_exit(world, 0, &format!("skein token rm {token}"), 1, "not found");
+    expect_exit(
+        world,
+        0,
+        &format!("skein token rm --ignore-not-found {token} {first_id}"),
+        0,
+        first_id.trim(),
+    );
+
+    let output = expect_success(world, 0, "skein token create && skein token create && skein token rm --all");
+    assert_eq!(output.matches(" revoked").count(), 2);
+    assert_eq!(ids(), "");
 }

@@ -4,8 +4,8 @@ use serde_json::json;
 
 use super::release::FOURTH_RELEASE;
 use super::{
-    HOSTS, cluster_of_release, keeps_workloads, pod_on, until_version_is_raised, upgrade, upgrade_all,
-    upgrade_by_own_command, upgrades_one_node_and_rolls_back,
+    HOSTS, NEW_BINARY, cluster_of_release, keeps_workloads, pod_on, unjoined_hosts_of_release,
+    until_version_is_raised, upgrade, upgrade_all, upgrade_by_own_command, upgrades_one_node_and_rolls_back,
 };
 use crate::support::backup_steps;
 use crate::support::receiver::Receiver;
@@ -25,6 +25,40 @@ fn upgrade_command_installs_this_build() {
 #[test]
 fn node_is_upgraded_and_rolled_back() {
     upgrades_one_node_and_rolls_back(FOURTH_RELEASE);
+}
+
+#[test]
+fn revoked_token_of_the_release_is_refused_by_old_and_isolated_nodes() {
+    const NEWCOMER: usize = HOSTS;
+
+    let world = &unjoined_hosts_of_release(FOURTH_RELEASE, HOSTS + 1);
+    sh(world, 0, "skein init");
+    world.join(0, 1);
+    world.join(0, 2);
+    world.wait_for_voters(HOSTS);
+
+    let token = world.join_command(0).pop().unwrap();
+    let revoke = format!("{NEW_BINARY} token rm {token}");
+    let join_through = |index: usize| format!("skein join {} --token {token}", world.host(index).address());
+    expect_exit(world, 0, &revoke, 1, "the agent is older");
+
+    upgrade(world, 1, false);
+    upgrade(world, 2, false);
+    assert_eq!(world.leader(1), Some(0), "the release still decides about joins");
+
+    // The isolated node keeps the token's record, and the newcomer reaches it.
+    world.testbed.partition(&[&["host3"], &["host1", "host2"]]).unwrap();
+    expect_exit(world, 2, &revoke, 1, "cut off from the quorum");
+    expect_exit(world, 1, &revoke, 0, " revoked");
+    expect_exit(world, NEWCOMER, &join_through(2), 1, "leader");
+    expect_exit(world, NEWCOMER, &join_through(0), 1, "the join token is unknown");
+
+    world.testbed.heal().unwrap();
+    world.until("the node is back", || world.host(2).run(["skein", "token", "ls"]).unwrap().success());
+    expect_exit(world, NEWCOMER, &join_through(2), 1, "the join token is unknown");
+    assert_eq!(world.get_list(0, "nodes").len(), HOSTS);
+
+    world.join(2, NEWCOMER);
 }
 
 #[test]

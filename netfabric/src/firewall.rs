@@ -177,7 +177,7 @@ fn foreign_chain(chain: &Value) -> Option<ForeignChain<'_>> {
 
 /// Whether skein owns this nftables table.
 pub fn is_our_table(family: &str, name: &str) -> bool {
-    matches!(family, "inet" | "arp") && [table::TABLE_NAME, drill::TABLE].contains(&name)
+    matches!(family, "inet" | "ip" | "arp") && [table::TABLE_NAME, drill::TABLE].contains(&name)
 }
 
 fn blocks_our_traffic(chain: &ForeignChain<'_>, items: &[Value], network_count: usize) -> bool {

@@ -22,6 +22,7 @@ pub(crate) mod fabric;
 pub(crate) mod firewall;
 #[doc(hidden)]
 pub mod fuzzing;
+pub mod handover;
 mod kernel;
 pub mod listener;
 pub(crate) mod net;

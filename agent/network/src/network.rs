@@ -9,6 +9,7 @@ pub mod dns;
 pub mod draining;
 pub mod encryption;
 pub mod fixed;
+mod handover;
 mod health_checks;
 mod holding;
 pub mod ingress_state;

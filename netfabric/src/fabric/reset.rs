@@ -20,10 +20,12 @@ impl Worker {
             self.nft.run(&format!("add table inet {TABLE_NAME}; delete table inet {TABLE_NAME}"));
         // Fails only on a kernel without ARP tables, which has none to remove.
         let _ = crate::arp::yield_when_announced(&BTreeSet::new());
+        let handover_removal = crate::handover::forward(&Default::default());
         let drill_error = crate::drill::remove().err().map(|error| error.to_string());
 
         let mut errors = self.remove_observed();
         errors.extend(table_removal.err().map(|error| error.to_string()));
+        errors.extend(handover_removal.err().map(|error| error.to_string()));
         errors.extend(drill_error);
         errors.extend(routed_error);
         errors

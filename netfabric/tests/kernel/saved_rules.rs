@@ -147,6 +147,7 @@ fn add_other_tables(netns: &Netns) {
     };
 
     netns.run(|| arp::yield_when_announced(&[BALANCER].into())).unwrap();
+    netns.run(|| netfabric::handover::forward(&[(BALANCER, [192, 168, 77, 2].into())].into())).unwrap();
     netns.run(move || drill::isolate(&isolation)).unwrap();
 }
 

@@ -18,6 +18,7 @@ use control::health::Health;
 use netfabric::arp;
 use tokio::sync::watch;
 
+use super::handover::Handovers;
 use super::routed::{Holding, RoutedPools};
 
 pub type Addresses = BTreeSet<Ipv4Addr>;
@@ -112,6 +113,7 @@ pub async fn run(
     let mut holder = Holder::default();
     let mut responder = ArpResponder::new();
     let mut routed_pools = RoutedPools::new();
+    let mut handovers = Handovers::new();
     let mut addresses_in_table = None;
     let (mut assigned, mut has_changed) = read_assigned();
     loop {
@@ -132,6 +134,8 @@ pub async fn run(
         if !routed.is_empty() || !routed_holding.borrow().addresses.is_empty() {
             routed_holding.send_replace(Holding { addresses: routed.clone(), is_confirmed: has_quorum });
         }
+
+        handovers.follow(&store.view(), &node_name, &to_hold).await;
 
         let all_held = Held { arp: to_hold.clone(), routed };
         held.send_if_modified(|current| current.replace(all_held.clone()).as_ref() != Some(&all_held));

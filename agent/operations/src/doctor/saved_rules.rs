@@ -71,7 +71,7 @@ fn finding(path: &Path, rules: &str) -> Option<Finding> {
         "whose outdated rules apply after each boot or reload until the agent replaces them"
     };
     let path = path.display();
-    let command = format!(r"sed -Ei '/^table (inet|arp) skein(_drill)? \{{/,/^\}}/d' '{path}'");
+    let command = format!(r"sed -Ei '/^table (inet|ip|arp) skein(_drill)? \{{/,/^\}}/d' '{path}'");
 
     Some(Finding::note(
         "firewall",

@@ -26,6 +26,8 @@ pub fn isolate(script: &str) -> Isolated {
     let script = script.trim_end();
     let (family, number) = if script.starts_with("add table arp ") {
         ("arp", libc::NFPROTO_ARP)
+    } else if script.starts_with("add table ip ") {
+        ("ip", libc::NFPROTO_IPV4)
     } else {
         ("inet", libc::NFPROTO_INET)
     };

@@ -1,6 +1,7 @@
 //! Service routing: session affinity, traffic policies and load balancers.
 
 use std::collections::BTreeSet;
+use std::io::Write;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -203,8 +204,30 @@ fn load_balancer_address_has_one_reachable_holder() {
         world.until("the ranges apply", || from_outside(world, address).is_some() == is_allowed);
     }
 
+    open_connection_survives_a_cordon(world, address);
+
     sh(world, 0, "skein delete service web");
     world.until("nobody has it", || holders(world).is_empty());
+    world.until("nothing is forwarded", || {
+        (0..3).all(|host| !sh(world, host, "nft list tables").contains("table ip skein"))
+    });
+}
+
+fn open_connection_survives_a_cordon(world: &World, address: &str) {
+    let timeout = Duration::from_secs(30);
+    let outside = world.testbed.outside();
+    let neighbour = || outside.run(["ip", "-brief", "neighbour", "show", ADDRESS]).unwrap().stdout;
+
+    let holder = wait_for_holder(world);
+    let mut connection = outside.connect(address.parse().unwrap(), timeout).unwrap();
+    let old_neighbour = neighbour();
+
+    sh(world, 0, &format!("skein cordon {}", world.host(holder).name()));
+    world.until("the client sends to another node", || neighbour() != old_neighbour);
+
+    connection.set_read_timeout(Some(timeout)).unwrap();
+    connection.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
+    assert!(std::io::read_to_string(connection).unwrap().contains("200 OK"));
 }
 
 /// The distinct consecutive responses that a client gets while `act` runs.

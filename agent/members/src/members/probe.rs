@@ -3,9 +3,9 @@
 //! Sends a ping datagram every 100 ms until the failure timeout, and also connects to the node's API port.
 //! `agent_cores::liveness` interprets the result.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::io::ErrorKind;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use agent_cluster::clock;
 use agent_cluster::identity::roster::Member;
@@ -24,8 +24,8 @@ use tokio::time::timeout;
 pub struct Pings {
     network: ClusterNetwork,
     waiting: Mutex<HashMap<u64, (NodeId, oneshot::Sender<()>)>>,
-    /// The nodes whose kernel has stopped answering through the overlay.
-    lost_overlays: Mutex<BTreeSet<NodeId>>,
+    /// The nodes whose kernel has stopped answering through the overlay, with their addresses at that time.
+    lost_overlays: Mutex<BTreeMap<NodeId, IpAddr>>,
 }
 
 impl Pings {
@@ -53,7 +53,7 @@ impl Pings {
         }
     }
 
-    pub fn set_lost_overlays(&self, nodes: BTreeSet<NodeId>) {
+    pub fn set_lost_overlays(&self, nodes: BTreeMap<NodeId, IpAddr>) {
         *self.lost_overlays.lock() = nodes;
     }
 
@@ -64,7 +64,7 @@ impl Pings {
             return true;
         }
 
-        let is_lost = self.lost_overlays.lock().contains(&id);
+        let is_lost = self.lost_overlays.lock().get(&id) == Some(&member.address.ip());
         if !is_lost {
             return false;
         }

@@ -16,6 +16,7 @@ use agent_cluster::cluster::Cluster;
 use agent_cluster::identity::roster::Member;
 use agent_cluster::store::object_cache::ObjectCache;
 use agent_cores::timing;
+use agent_members::members::address::local_addresses;
 use agent_members::members::probe::{Pings, kernel_responds};
 use api::network::node_address;
 use api::typed::Node;
@@ -132,6 +133,7 @@ impl Prober {
                 state: state_of(&member.name).unwrap_or(PeerState::OutOfService),
                 has_confirmed_setup: confirmed_peers.contains(&member.node_id()),
                 is_suspected: suspects.contains(&member.node_id()),
+                address: member.address.ip(),
                 name: member.name,
                 fault,
             });
@@ -144,7 +146,9 @@ impl Prober {
             }
 
             let broken_now = tracker.broken();
-            if !broken_now.is_empty() && broken_now != *broken.borrow() {
+            // A missing address has a warning of its own.
+            let has_address = || local_addresses().contains(&cluster.identity.local_ip());
+            if !broken_now.is_empty() && broken_now != *broken.borrow() && has_address() {
                 let port = agent_members::members::encryption::overlay_port(
                     &cluster.store.view(),
                     cluster.network(),

@@ -5,6 +5,7 @@
 //! one that is slow to start.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use raft_store::NodeId;
 
@@ -12,6 +13,8 @@ use raft_store::NodeId;
 const AVOID_AFTER_ROUNDS: u32 = 2;
 /// Consecutive rounds after which a report starts, or ends.
 const REPORT_AFTER_ROUNDS: u32 = 3;
+/// Rounds for which a new address explains a silent overlay. It works again only once the node's agent has restarted.
+const MOVE_ROUNDS: u32 = 30;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
@@ -38,6 +41,7 @@ pub enum PeerState {
 pub struct Probe {
     pub node: NodeId,
     pub name: String,
+    pub address: IpAddr,
     pub fault: Option<Cause>,
     pub state: PeerState,
     pub is_suspected: bool,
@@ -58,6 +62,9 @@ enum Setup {
 #[derive(Default)]
 struct Path {
     name: String,
+    address: Option<IpAddr>,
+    /// What is left of [`MOVE_ROUNDS`].
+    move_rounds: u32,
     setup: Setup,
     has_worked: bool,
     /// Whether the overlay has dropped probes while the node was healthy.
@@ -75,6 +82,7 @@ impl Path {
     fn record(&mut self, probe: &Probe) {
         self.setup = self.setup_after(probe);
         self.count(probe);
+        self.follow_address(probe);
 
         if probe.state != PeerState::InService || self.successes >= REPORT_AFTER_ROUNDS {
             self.reported_cause = None;
@@ -84,6 +92,16 @@ impl Path {
 
         self.was_blocked |=
             self.unexplained_failures >= REPORT_AFTER_ROUNDS && probe.fault == Some(Cause::Overlay);
+    }
+
+    fn follow_address(&mut self, probe: &Probe) {
+        let has_moved = self.address.replace(probe.address).is_some_and(|old| old != probe.address);
+
+        self.move_rounds = match probe.fault {
+            None => 0,
+            Some(_) if has_moved => MOVE_ROUNDS,
+            Some(_) => self.move_rounds.saturating_sub(1),
+        };
     }
 
     fn setup_after(&self, probe: &Probe) -> Setup {
@@ -148,13 +166,18 @@ impl Tracker {
         self.0.iter().filter(|(_, path)| path.failures >= AVOID_AFTER_ROUNDS).map(|(node, _)| *node).collect()
     }
 
-    /// The unreachable nodes whose silence is not explained by a firewall that drops only the probes.
+    /// The unreachable nodes whose silence is explained neither by a move nor by a firewall that drops only the
+    /// probes, each with the address that was probed.
     ///
     /// A node that has been down since this agent started is judged by whether the other nodes answer.
-    pub fn lost(&self) -> BTreeSet<NodeId> {
+    pub fn lost(&self) -> BTreeMap<NodeId, IpAddr> {
         let probes_pass = self.0.values().any(|path| path.has_worked);
-        let is_lost = |path: &Path| path.has_worked || (probes_pass && !path.was_blocked);
-        self.unreachable().into_iter().filter(|node| self.0.get(node).is_some_and(is_lost)).collect()
+        let lost = self.0.iter().filter(|(_, path)| {
+            let should_answer = path.has_worked || (probes_pass && !path.was_blocked);
+            should_answer && path.move_rounds == 0 && path.failures >= AVOID_AFTER_ROUNDS
+        });
+
+        lost.filter_map(|(node, path)| Some((*node, path.address?))).collect()
     }
 
     pub fn broken(&self) -> BrokenPaths {
@@ -210,6 +233,7 @@ mod tests {
         Probe {
             node: NodeId(node),
             name: node.to_string(),
+            address: [10, 0, 0, 1].into(),
             fault,
             state,
             is_suspected: matches!(round, 's' | 'N'),
@@ -253,7 +277,7 @@ mod tests {
                 tracker.record_round([probe(2, round), probe(3, other_node)].into_iter());
             }
 
-            tracker.lost().contains(&NodeId(2))
+            tracker.lost().contains_key(&NodeId(2))
         };
 
         assert!(is_lost(".dd", 'x'), "it answered earlier");
@@ -261,6 +285,23 @@ mod tests {
         assert!(!is_lost("dd", 'x'), "no node answers");
         assert!(!is_lost("xxxdd", '.'), "it did not answer while it was healthy either");
         assert!(!is_lost("j??dd", '.'), "that needs no confirmation");
+    }
+
+    #[test]
+    fn node_with_a_new_address_has_time_to_restart() {
+        let rounds_until_lost = |first_rounds: &str| {
+            let mut tracker = Tracker::default();
+            tracker.record_round([probe(2, '.')].into_iter());
+
+            first_rounds.chars().chain(['s'; 100]).position(|round| {
+                tracker
+                    .record_round([Probe { address: [10, 0, 0, 2].into(), ..probe(2, round) }].into_iter());
+                !tracker.lost().is_empty()
+            })
+        };
+
+        assert_eq!(rounds_until_lost(""), Some(MOVE_ROUNDS as usize));
+        assert_eq!(rounds_until_lost("sss."), Some(5), "the first answer ends the move");
     }
 
     #[test]

@@ -21,7 +21,7 @@ use agent_cluster::identity::roster::Member;
 use agent_cluster::identity::{Identity, IdentityError, roster};
 use agent_cluster::restart::restart_soon;
 use agent_cluster::store::{self, TransactError, TransactionBuilder};
-use api::skein_v1::{AddressSelector, NodeAddress};
+use api::skein_v1::{AddressOutcome, AddressSelector, NodeAddress};
 use api::typed::Node;
 use netfabric::AddressChanges;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -53,7 +53,7 @@ pub enum MoveError {
     #[error("another machine on the network also has {0}")]
     AddressInUse(IpAddr),
     #[error(
-        "no other node reaches this one at {0}: check that they are running, and the routes and firewalls of that network"
+        "no other node reaches this one at {0}: check that they are running, and the routes and firewalls of that network. If this node has lost contact with them, first run 'skein node locate ADDRESS...' with their addresses in that network"
     )]
     Unreached(SocketAddr),
     #[error("this node is not on the member list")]
@@ -214,7 +214,7 @@ pub async fn set(
     cluster: &Cluster,
     credential: &Credential,
     selector: Option<AddressSelector>,
-) -> Result<NodeAddress, MoveError> {
+) -> Result<AddressOutcome, MoveError> {
     let permit = CHANGES.acquire().await.map_err(|_| MoveError::Outdated)?;
     let Situation { host, current, configured, .. } = observe(cluster);
 
@@ -229,7 +229,26 @@ pub async fn set(
     let is_wanted = || Host::read().find(local).is_some();
     apply(cluster, credential, Change { local, cause: Cause::Command, choice }, is_wanted, permit).await?;
 
-    Ok(describe(&host, local))
+    Ok(AddressOutcome { address: describe(&host, local), warning: warning_about(cluster, &host, local) })
+}
+
+/// What may keep pod traffic from passing once this node uses `local`.
+fn warning_about(cluster: &Cluster, host: &Host, local: IpAddr) -> Option<String> {
+    if host.find(local).is_none() {
+        return Some(format!(
+            "no interface has {local}: 'skein doctor' says whether this node will take another"
+        ));
+    }
+
+    let listed = Addresses::of(&cluster.identity).after_move(local, cluster.config.advertise_address).listed;
+    let mut moved = cluster.identity.clone();
+    moved.member.address.set_ip(listed);
+    moved.local_address = (listed != local).then_some(local);
+
+    let peers = mismatch::check(&moved, &cluster.roster.all())?.peers.join(", ");
+    Some(format!(
+        "these nodes are in another network, so pod traffic to them may be dropped or exposed: {peers}. Move them too, or move this node back"
+    ))
 }
 
 /// This node's address, as commands show it.

@@ -320,7 +320,15 @@ pub struct SetNodeAddress {
     pub selector: Option<AddressSelector>,
 }
 
-/// A local address of a node. Response of `PUT node-address`.
+/// Response of `PUT node-address`.
+#[derive(Serialize, Deserialize)]
+pub struct AddressOutcome {
+    #[serde(flatten)]
+    pub address: NodeAddress,
+    pub warning: Option<String>,
+}
+
+/// A local address of a node.
 #[derive(Serialize, Deserialize)]
 pub struct NodeAddress {
     pub ip: std::net::IpAddr,

@@ -1,7 +1,8 @@
 //! Finds members that are listed on another network than this node, and decides which side should move.
 //!
 //! Both sides must give the same advice, or following it would only swap them. The smaller side moves; of equal ones
-//! the public one, and otherwise the one with the first node, whose address was the least deliberate.
+//! the public one, then the one with the default route, and last the one with the first node. Their addresses were the
+//! least deliberate.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,6 +12,7 @@ use agent_cluster::identity::roster::Member;
 use agent_cluster::mesh::join::{self, Greeting, JoinError};
 use raft_store::Supported;
 
+use super::DEFAULT_ROUTE_PROBE;
 use super::host::{Host, is_private, source_address};
 
 /// Another member, as this node reaches it.
@@ -50,7 +52,7 @@ pub fn check(identity: &Identity, members: &[Member]) -> Option<Mismatch> {
     let others = members.iter().filter(|member| member.id != identity.member.id);
     let peers: Vec<Peer> = others.map(Peer::of).filter(|peer| peer.source.is_some()).collect();
 
-    find(&Host::read(), &identity.member, identity.local_ip(), &peers)
+    find(&Host::read(), &identity.member, identity.local_ip(), source_address(DEFAULT_ROUTE_PROBE), &peers)
 }
 
 /// Like [`check`], for a node that has joined through `dialled`.
@@ -74,10 +76,17 @@ pub async fn check_join(
         }
     }
 
-    find(&Host::read(), &identity.member, identity.local_ip(), &peers)
+    find(&Host::read(), &identity.member, identity.local_ip(), source_address(DEFAULT_ROUTE_PROBE), &peers)
 }
 
-fn find(host: &Host, me: &Member, local: IpAddr, peers: &[Peer]) -> Option<Mismatch> {
+/// `default_source` is the source address of this machine's default route.
+fn find(
+    host: &Host,
+    me: &Member,
+    local: IpAddr,
+    default_source: Option<IpAddr>,
+    peers: &[Peer],
+) -> Option<Mismatch> {
     let own = host.find(local)?;
     let is_near = |peer: &&Peer| {
         let source = peer.source.and_then(|source| host.find(source));
@@ -86,9 +95,15 @@ fn find(host: &Host, me: &Member, local: IpAddr, peers: &[Peer]) -> Option<Misma
     let (near, far): (Vec<&Peer>, Vec<&Peer>) = peers.iter().partition(is_near);
     let other = far.iter().min_by_key(|peer| peer.dialled.is_none())?;
 
+    let is_dedicated = |source| default_source.is_none() || source != default_source;
     let own_first_block = near.iter().map(|peer| peer.block).chain([me.block]).min();
-    let own_rank = (near.len() + 1, is_private(me.address.ip()), own_first_block);
-    let other_rank = (far.len(), is_private(other.listed), far.iter().map(|peer| peer.block).min());
+    let own_rank = (near.len() + 1, is_private(me.address.ip()), is_dedicated(Some(local)), own_first_block);
+    let other_rank = (
+        far.len(),
+        is_private(other.listed),
+        is_dedicated(other.source),
+        far.iter().map(|peer| peer.block).min(),
+    );
 
     let name = &me.name;
     let Peer { name: other_name, listed, .. } = other;
@@ -118,11 +133,15 @@ mod tests {
     const PUBLIC: &str = "203.0.113";
     const PRIVATE: &str = "10.0.0";
     const OTHER: &str = "10.1.0";
+    /// Private, with the default route.
+    const UPLINK: &str = "10.2.0";
 
     /// What host number `me` advises if each host is attached to all networks, and listed in the given one.
     fn advice(me: u16, networks: &[&str], change: impl Fn(&mut Peer)) -> Option<String> {
         let ip = |network: &str, number: u16| format!("{network}.{number}").parse::<IpAddr>().unwrap();
-        let host = Host::sample(&format!("eth0={PUBLIC}.{me} eth1={PRIVATE}.{me} eth2={OTHER}.{me}"));
+        let host = Host::sample(&format!(
+            "eth0={PUBLIC}.{me} eth1={PRIVATE}.{me} eth2={OTHER}.{me} eth3={UPLINK}.{me}"
+        ));
         let peer = |(number, network): (u16, &&str)| Peer {
             name: format!("host{number}"),
             listed: ip(network, number),
@@ -138,7 +157,8 @@ mod tests {
         let record = serde_json::json!({
             "name": own.name, "id": me, "key": "", "address": format!("{}:7443", own.listed), "api_port": 6443, "block": me,
         });
-        let mismatch = find(&host, &serde_json::from_value(record).unwrap(), own.listed, &peers)?;
+        let mismatch =
+            find(&host, &serde_json::from_value(record).unwrap(), own.listed, Some(ip(UPLINK, me)), &peers)?;
         Some(mismatch.message.split_once(": ").unwrap().1.into())
     }
 
@@ -153,6 +173,8 @@ mod tests {
             (&[PUBLIC, PRIVATE][..], 1),
             (&[PRIVATE, PUBLIC][..], 2),
             (&[OTHER, PRIVATE][..], 1),
+            (&[UPLINK, PRIVATE][..], 1),
+            (&[PRIVATE, UPLINK][..], 2),
             (&[PUBLIC, PUBLIC, PRIVATE][..], 3),
             (&[PUBLIC, PRIVATE, PRIVATE][..], 1),
         ] {

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use api::skein_v1::{AddressSelector, Endpoint, NodeAddress, SetNodeAddress};
+use api::skein_v1::{AddressOutcome, AddressSelector, Endpoint, SetNodeAddress};
 use clap::Args;
 
 use super::SetupResponse;
@@ -44,14 +44,19 @@ pub fn print_choice(SetupResponse { node_address, other_addresses, .. }: &SetupR
 
 pub async fn set(client: &Client, target: &str) -> Result<(), CommandError> {
     let request = SetNodeAddress { selector: (target != "auto").then(|| target.into()) };
-    let address: NodeAddress = match client.put(&Endpoint::SetNodeAddress.path(), &request).await {
-        Err(error) if error.code() == Some(404) => return Err(CommandError::OlderAgent),
-        address => address?,
-    };
+    let AddressOutcome { address, warning } =
+        match client.put(&Endpoint::SetNodeAddress.path(), &request).await {
+            Err(error) if error.code() == Some(404) => return Err(CommandError::OlderAgent),
+            outcome => outcome?,
+        };
 
     tokio::time::sleep(RESTART_DELAY).await;
     client.wait_for_agent().await?;
 
     println!("This node uses {address}.");
+    if let Some(warning) = warning {
+        crate::output::warn(&warning);
+    }
+
     Ok(())
 }

@@ -4,6 +4,8 @@
 //! The object is written only when something changes. There is no heartbeat.
 
 mod disk_hangs;
+mod logins;
+mod paths;
 mod rule_failures;
 pub mod shutdown;
 
@@ -20,13 +22,14 @@ use agent_cluster::store::full_disks::{DISK_PRESSURE, STORE_FULL_REASON};
 use agent_cluster::store::{TransactError, TransactionBuilder, read_object};
 use agent_cluster::{clock, hardware};
 use agent_disks::disks;
+use agent_disks::images::Images;
 use agent_members::members::clock_check::CLOCK_SUSPECT;
 use agent_members::members::join;
 use agent_members::members::lifecycle::{Lifecycle, Stage};
 use agent_members::members::node_settings::MEASURED_RESOURCES;
 use agent_network::network::FabricHandle;
 use agent_network::network::ingress_state::{IngressState, Listening};
-use agent_network::network::paths::{Paths, tracker};
+use agent_network::network::paths::Paths;
 use agent_pods::pods::devices::{DeviceStatus, Devices};
 use api::devices::{FILES_INVALID, Inventory};
 use api::network::PUBLISHED_ON;
@@ -71,6 +74,7 @@ pub struct StatusSources {
     pub paths: Paths,
     pub ingress: IngressState,
     pub devices: Arc<Devices>,
+    pub images: Arc<Images>,
     /// The port at which this node is scraped, once that is known.
     pub kubelet_port: watch::Receiver<Option<u16>>,
     pub is_store_disk_low: watch::Receiver<bool>,
@@ -85,6 +89,7 @@ struct Problems {
     rules_failure: Option<String>,
     is_store_disk_low: bool,
     has_disk_hung: bool,
+    invalid_logins: Option<String>,
 }
 
 /// Keeps this node's Node object up to date until the process ends.
@@ -98,6 +103,7 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
     let mut disk_full = cluster.store.disk_full();
     let mut is_store_disk_low = sources.is_store_disk_low.clone();
     let mut has_disk_hung = disk_hangs::watch(cluster.clone());
+    let mut invalid_logins = logins::watch(cluster.clone(), sources.images.clone());
     let mut shutdown = sources.lifecycle.shutdown.subscribe();
     let mut ingress = sources.ingress.subscribe();
     let mut devices = sources.devices.subscribe();
@@ -115,6 +121,7 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
             rules_failure: rules_failure.borrow().clone(),
             is_store_disk_low: reports_store_disk && *is_store_disk_low.borrow(),
             has_disk_hung: reports_store_disk && *has_disk_hung.borrow(),
+            invalid_logins: invalid_logins.borrow().clone(),
         };
         if is_member && let Some(transaction) = status_update(&sources, &view, &problems) {
             match cluster.store.transact(transaction.build(), None).await {
@@ -135,6 +142,7 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
             _ = disk_full.changed() => {}
             Ok(()) = is_store_disk_low.changed() => {}
             Ok(()) = has_disk_hung.changed() => {}
+            Ok(()) = invalid_logins.changed() => {}
             _ = shortage.changed() => {}
             _ = shutdown.changed() => {}
             _ = ingress.changed() => {}
@@ -204,9 +212,8 @@ fn with_current_status(sources: &StatusSources, node: &Object, problems: &Proble
     );
     set_taint(&mut updated_node, rule_failures::TAINT, problems.rules_failure.is_some());
 
-    let overlay_port =
-        agent_members::members::encryption::overlay_port(&cluster.store.view(), cluster.network());
-    set_paths_condition(&mut updated_node, &sources.paths.broken_paths.borrow(), overlay_port);
+    paths::report(&mut updated_node, cluster, &sources.paths.broken_paths.borrow());
+    logins::report(&mut updated_node, problems.invalid_logins.as_deref());
     set_ingress_condition(&mut updated_node, sources.ingress.borrow().as_ref());
     set_clock_condition(&mut updated_node, *cluster.clock_suspicion.borrow());
     annotate_published(
@@ -310,24 +317,6 @@ fn set_disk_hang_condition(node: &mut Object, has_hung: bool) {
     }
 }
 
-fn set_paths_condition(node: &mut Object, broken: &tracker::BrokenPaths, vxlan_port: u16) {
-    if !broken.is_empty() {
-        let (reason, message) = tracker::describe(broken, vxlan_port);
-        set_condition(node, PEERS_UNREACHABLE, "True", reason, &message);
-        let names: Vec<&str> = broken.keys().map(String::as_str).collect();
-        node.set_annotation(health::UNREACHABLE_PEERS, &names.join(","));
-    } else if has_condition(node, PEERS_UNREACHABLE) {
-        set_condition(
-            node,
-            PEERS_UNREACHABLE,
-            "False",
-            "PeersReachable",
-            "this node reaches every ready node",
-        );
-        node.edit_meta().annotations().key(health::UNREACHABLE_PEERS).remove();
-    }
-}
-
 fn set_ingress_condition(node: &mut Object, listening: Option<&Listening>) {
     let name = api::ingress::READY;
     match listening {
@@ -408,7 +397,7 @@ pub fn is_network_blocked(node: &Object) -> bool {
 }
 
 /// Whether the node has this condition with the status `True`.
-fn is_condition_true(node: &Object, name: &str) -> bool {
+pub(crate) fn is_condition_true(node: &Object, name: &str) -> bool {
     conditions(node).any(|condition| condition.type_() == name && condition.status() == ConditionStatus::True)
 }
 

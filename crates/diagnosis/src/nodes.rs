@@ -16,7 +16,7 @@ const DISK_HANGS: &str = "StoreDiskHangs";
 const DISK_HANGS_REMEDY: &str = "Check the disk and 'dmesg' on the node, or drain it";
 
 /// The conditions that report a problem when they are true, each with its remedy.
-const PROBLEMS: [(&str, &str); 8] = [
+const PROBLEMS: [(&str, &str); 9] = [
     ("DiskPressure", "Free disk space on the node, for example with 'skein system prune'"),
     ("StoreDiskLow", "Enlarge that disk, or remove old stores and other files from it"),
     (DISK_HANGS, DISK_HANGS_REMEDY),
@@ -24,6 +24,7 @@ const PROBLEMS: [(&str, &str); 8] = [
     ("NetworkBlocked", "Run 'skein doctor', which prints the command that allows the traffic"),
     ("PeersUnreachable", "Repair the route or the firewall between the nodes: see 'skein doctor'"),
     ("NetworkUnavailable", "See 'skein net check'"),
+    ("RegistryLoginsInvalid", "Correct or remove the file. 'skein doctor' checks all logins"),
     (
         api::devices::FILES_INVALID,
         "Load the device's driver and generate the file again, or correct or remove the file",

@@ -73,6 +73,12 @@ impl Logins {
         format!("; node {node} ignores an invalid registry login: run 'skein doctor'")
     }
 
+    /// Reads the files again. Runs no helper.
+    pub async fn first_file_error(&self) -> Option<String> {
+        self.read().await;
+        self.file_errors.lock().first().cloned()
+    }
+
     /// A finding for each file.
     pub async fn examine(&self) -> Vec<Finding> {
         let files = self.read().await;
@@ -87,7 +93,9 @@ impl Logins {
         let path = file.path.display();
         let Ok(account) = tokio::time::timeout(DOCTOR_TIMEOUT, self.account(file, Freshness::Renewed)).await
         else {
-            let text = format!("{path}: its helper takes more than {DOCTOR_TIMEOUT:?}, which delays pulls");
+            let text = format!(
+                "{path}: its helper takes more than {DOCTOR_TIMEOUT:?}, so pulls are delayed, or fail if it hangs"
+            );
             return Finding::note(DOCTOR_TOPIC, text);
         };
 

@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use crate::support::images::{image_with, start_registry};
+use crate::support::shell::until_prints;
 use crate::support::world::{World, pod};
 
 const DIRECTORY: &str = "/etc/skein/logins.d";
@@ -75,10 +76,12 @@ pub fn node_logins_serve_only_their_namespaces(world: &World) {
     stored_login_works_beside_an_invalid_file(&fixture);
     expired_token_is_renewed(&fixture);
 
+    until_prints(world, "skein why -A", "broken.toml is ignored: line 2");
+
     for host in 0..3 {
         assert!(!world.agent_log(host).contains(EXPIRED_TOKEN));
     }
-    for path in ["/api/v1/events", "/api/v1/pods", "/apis/skein.dev/v1/images"] {
+    for path in ["/api/v1/events", "/api/v1/nodes", "/api/v1/pods", "/apis/skein.dev/v1/images"] {
         assert!(!world.api(NODE).get(path).unwrap().to_string().contains(EXPIRED_TOKEN), "{path}");
     }
 

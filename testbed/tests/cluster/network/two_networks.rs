@@ -75,6 +75,7 @@ fn address_is_chosen_once_and_visibly() {
         join_over_another_network_names_the_repair(world),
         join_takes_an_interface_and_no_vote(world),
         unreachable_address_is_refused(world),
+        leaving_the_network_causes_a_warning(world),
         missing_address_is_awaited_across_a_reboot(world),
         bridge_and_lease_are_followed(world),
         tunnel_is_not_left(world),
@@ -106,6 +107,7 @@ fn join_over_another_network_names_the_repair(world: &World) {
 
     let report = expect_exit(world, 0, "skein doctor", 1, repair);
     assert!(!report.contains("is closed"), "{report}");
+    until_prints(world, "skein why -A", repair);
 
     assert_eq!(sh(world, 0, repair), "This node uses 10.78.0.11 on eth1.\n");
     until_works_at(world, 1, "10.78.0.12");
@@ -128,10 +130,22 @@ fn unreachable_address_is_refused(world: &World) {
     sh(world, 1, "ip addr del 10.79.0.12/24 dev eth0");
 }
 
+fn leaving_the_network_causes_a_warning(world: &World) {
+    expect_exit(world, 2, "skein node set-address eth0", 0, "dropped or exposed: host");
+    world.until("the node has moved", || {
+        world.get(0, "node", "host3")["status"]["addresses"][0]["address"] == "10.77.0.13"
+    });
+
+    let output = expect_exit(world, 2, "skein node set-address eth1", 0, "This node uses 10.78.0.13");
+    assert!(!output.contains("another network"), "{output}");
+    until_works_at(world, 2, "10.78.0.13");
+}
+
 fn missing_address_is_awaited_across_a_reboot(world: &World) {
     for (index, reason) in [(1, "after ten minutes it takes 10.77.0.12"), (2, "it was chosen explicitly")] {
         let host = world.host(index);
         let address = listed(world, index);
+        let earlier_moves = moves(world, index);
         until_logs(world, index, reason, || host.remove_cluster_address().unwrap());
         until_prints(world, "skein why -A", host.name());
 
@@ -145,7 +159,7 @@ fn missing_address_is_awaited_across_a_reboot(world: &World) {
 
         host.restore_cluster_address().unwrap();
         until_works_at(world, index, &address);
-        assert_eq!(moves(world, index), [""; 0]);
+        assert_eq!(moves(world, index), earlier_moves);
     }
 }
 

@@ -60,7 +60,10 @@ fn list_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == "json" || extension == "yaml") {
+        if path
+            .extension()
+            .is_some_and(|extension| extension == "json" || extension == "yaml" || extension == "yml")
+        {
             paths.push(path);
         }
     }
@@ -70,6 +73,11 @@ fn list_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 fn read_file(path: &Path) -> io::Result<String> {
+    // Other runtimes skip such a file, so using it would give other devices than they do.
+    if path.extension() == Some("yml".as_ref()) {
+        return Err(io::Error::other("its name must end in .yaml or .json"));
+    }
+
     // Opening a FIFO would block.
     if !fs::metadata(path)?.is_file() {
         return Err(io::Error::other("it is not a regular file"));

@@ -265,7 +265,14 @@ fn format_error(error: &dyn Error) -> String {
         source = cause.source();
     }
 
-    message.split_once(EXECUTOR_PREFIX).map_or(message.as_str(), |(_, detail)| detail).to_owned()
+    let message = message.split_once(EXECUTOR_PREFIX).map_or(message.as_str(), |(_, detail)| detail);
+
+    // libcontainer does not say which hook has failed. Only CDI files add any.
+    if message.contains("failed to run hooks") {
+        return format!("{message}: check the hooks of the container's devices in /etc/cdi and /var/run/cdi");
+    }
+
+    message.to_owned()
 }
 
 /// The executor fails in the container's process, and libcontainer passes its error on only as text.

@@ -130,8 +130,12 @@ impl Subject<'_> {
             )
             .remedy(&format!("Create it with 'skein create secret docker-registry {name} -n {namespace}'"))
             .via(missing_link(Secret::KIND, namespace, name)),
+            None if detail.contains(" its login /") => {
+                Cause::failing("ImageUnavailable", &format!("{failure}: {detail}"))
+                    .remedy("Check the image's name and tag, and that login on the node")
+            }
             None => Cause::failing("ImageUnavailable", &format!("{failure}: {detail}"))
-                .remedy("Check the image's name and tag. A private registry needs imagePullSecrets"),
+                .remedy("Check the image's name and tag. A private registry needs imagePullSecrets, or a login for this namespace on the pod's node"),
         }
     }
 

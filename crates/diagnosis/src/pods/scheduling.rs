@@ -127,10 +127,10 @@ fn specific_remedy(reader: &Reader<'_>, pod: &Object, verdict: &str) -> Option<S
         ));
     }
 
-    device_remedy(pod, verdict)
+    device_remedy(reader, pod, verdict)
 }
 
-fn device_remedy(pod: &Object, verdict: &str) -> Option<String> {
+fn device_remedy(reader: &Reader<'_>, pod: &Object, verdict: &str) -> Option<String> {
     let spec = Pod::of(pod).spec();
     let containers = spec.containers().chain(spec.init_containers());
     let mut names =
@@ -143,6 +143,25 @@ fn device_remedy(pod: &Object, verdict: &str) -> Option<String> {
         Some(names) if !names.is_empty() => listed(names.iter().map(|name| format!("{kind}={name}"))),
         _ => format!("{} of {kind}", api::resources::request(spec, kind).units()),
     };
+
+    if let Some(nodes) = reader.list(Node::KIND, "") {
+        let has_kind =
+            |node: &&Object| Node::of(node).status().capacity().iter().any(|(name, _)| name == kind);
+        let providers: Vec<&str> = nodes.iter().filter(has_kind).map(Object::name).collect();
+
+        if providers.is_empty() {
+            return Some(format!(
+                "It needs {wanted}, and no node has published that kind. Check the name and the nodes' CDI files, \
+                 which are read only once every node runs 0.4.0 or later"
+            ));
+        }
+        if providers.iter().all(|name| reader.is_node_unready(name)) {
+            return Some(format!(
+                "It needs {wanted}: repair {}, or add such a device to another node",
+                listed(providers)
+            ));
+        }
+    }
 
     Some(format!(
         "It needs {wanted} for itself: stop a pod that has such a device, or add one. 'skein describe nodes' shows the \

@@ -21,7 +21,7 @@ pub enum DeviceError {
     #[error("this node has not read its CDI files yet")]
     NotScanned,
     #[error(
-        "this node has no usable device of the kind {0}: check its driver and its file in /etc/cdi or /var/run/cdi, or pass device files with --device"
+        "this node has no usable device of the kind {0}: check its driver and its file in /etc/cdi or /var/run/cdi, use another node (--node any), or pass device files with --device"
     )]
     NoKind(String),
     #[error("this node has no device {kind}={name}: use one of {known:.300}")]

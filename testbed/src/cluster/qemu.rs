@@ -173,10 +173,6 @@ impl Qemu {
 
     /// Waits for sshd and opens the shared connection.
     fn connect(&self, host: &Host, timeout: Duration) -> Result<(), ClusterError> {
-        for socket in ["ssh.sock", "agent.sock"] {
-            let _ = fs::remove_file(host.directory().join(socket));
-        }
-
         // A key exchange takes an emulated machine a second, so the shared connection itself is what is retried.
         // ssh creates the forwarded socket once it has logged in.
         let forwarded_socket = host.directory().join("agent.sock");
@@ -205,6 +201,10 @@ impl Qemu {
     }
 
     fn start_ssh(&self, host: &Host) -> Result<OwnedChild, ClusterError> {
+        for socket in ["ssh.sock", "agent.sock"] {
+            let _ = fs::remove_file(host.directory().join(socket));
+        }
+
         let mut ssh = OwnedChild::command("ssh");
         ssh.args(["-M", "-N", "-L", &format!("./agent.sock:{AGENT_SOCKET}")]);
         ssh.args(self.ssh_arguments(host));
@@ -212,6 +212,18 @@ impl Qemu {
 
         self.testbed.outside().enter(&mut ssh).map_err(io_error("enter the outside namespace"))?;
         OwnedChild::spawn(ssh).map_err(io_error("start ssh"))
+    }
+
+    /// A guest that reboots by itself ends the shared connection. If this attempt fails, the next call makes another.
+    fn reconnect_if_closed(&self, host: &Host) {
+        let mut machines = self.machines.lock();
+
+        if let Some(Machine { ssh: Some(ssh), .. }) = machines.get_mut(host.name())
+            && !ssh.is_running()
+            && let Ok(new_ssh) = self.start_ssh(host)
+        {
+            *ssh = new_ssh;
+        }
     }
 
     fn boot_failure(&self, host: &Host) -> ClusterError {
@@ -378,6 +390,8 @@ impl Driver for Qemu {
     }
 
     fn shell(&self, host: &Host, command: &[String]) -> Result<Vec<String>, ClusterError> {
+        self.reconnect_if_closed(host);
+
         let enter = ["nsenter".to_owned(), format!("--net={}", self.testbed.outside().path())];
         let ssh = [format!("--wd={}", host.directory().display()), "ssh".to_owned()];
         let remote = (!command.is_empty()).then(|| quote_for_shell(command));
@@ -385,6 +399,7 @@ impl Driver for Qemu {
     }
 
     fn socket(&self, host: &Host) -> Option<PathBuf> {
+        self.reconnect_if_closed(host);
         Some(host.directory().join("agent.sock"))
     }
 

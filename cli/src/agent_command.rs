@@ -90,6 +90,10 @@ pub struct Agent {
     /// Run pods whose RuntimeClass has this handler with an installed OCI runtime, as in crun=/usr/bin/crun; repeatable.
     #[arg(long, value_name = "NAME=PROGRAM")]
     runtime_handler: Vec<String>,
+    /// Program with which 'skein node reboot' reboots this machine: an absolute path, without arguments [default:
+    /// 'systemctl reboot'; none in a container].
+    #[arg(long, value_name = "PROGRAM", value_parser = absolute_path)]
+    reboot_command: Option<PathBuf>,
     /// Do not evict pods for ephemeral-storage limits or under disk pressure, and ignore ephemeral-storage requests.
     #[arg(long)]
     no_storage_eviction: bool,
@@ -198,6 +202,7 @@ impl Agent {
             pod_max_pids: self.pod_max_pids,
             single_process_oom_kill: self.single_process_oom_kill,
             runtime_handlers,
+            reboot_command: self.reboot_command,
             evicts_for_storage: !self.no_storage_eviction,
             keep_deleted_logs: Duration::from_secs(self.keep_deleted_logs),
             limits_clients: !self.no_client_limits,
@@ -232,6 +237,10 @@ impl Agent {
 
         Ok(ExitCode::SUCCESS)
     }
+}
+
+fn absolute_path(text: &str) -> Result<PathBuf, String> {
+    if text.starts_with('/') { Ok(text.into()) } else { Err("use an absolute path".into()) }
 }
 
 fn user_memory(text: &str) -> Result<u64, String> {

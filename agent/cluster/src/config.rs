@@ -63,6 +63,8 @@ pub struct Config {
     pub single_process_oom_kill: bool,
     /// The OCI runtimes that RuntimeClasses can name, by handler.
     pub runtime_handlers: BTreeMap<String, PathBuf>,
+    /// The program that reboots this machine, in place of `systemctl reboot`.
+    pub reboot_command: Option<PathBuf>,
     /// Whether pods are evicted for `ephemeral-storage` limits and under disk pressure.
     pub evicts_for_storage: bool,
     /// How long the logs of deleted pods are kept.
@@ -112,6 +114,7 @@ impl Default for Config {
             pod_max_pids: None,
             single_process_oom_kill: false,
             runtime_handlers: BTreeMap::new(),
+            reboot_command: None,
             evicts_for_storage: true,
             keep_deleted_logs: Duration::from_secs(24 * 3600),
             limits_clients: true,

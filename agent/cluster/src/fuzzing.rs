@@ -112,6 +112,8 @@ fn requests() -> Vec<Vec<u8>> {
         Request::Progress { node: 77 },
         Request::RotateKeys(wire::RotationOrder::Replace { recovery: [7; 32] }),
         Request::StartDrill(b"{}".to_vec()),
+        Request::ReportBoot { run_id: text(), checks_requirement: true },
+        Request::Reboot { boot_id: text() },
         Request::StopDrill { id: text() },
         Request::SignToken(b"{}".to_vec()),
         Request::Incarnation { number: 1 << 50, place: "host2 (10.0.0.2)".into() },
@@ -140,6 +142,7 @@ fn responses() -> Vec<Vec<u8>> {
         Response::InEpoch(3),
         Response::Progress(Progress { applied: 1 << 33, is_loading: true }),
         Response::NotPulled { why: "why".into(), settled: true },
+        Response::Boot(wire::BootReport::default()),
         Response::PullProgress(b"[]".to_vec()),
     ];
 

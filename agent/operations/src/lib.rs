@@ -1,4 +1,4 @@
-//! The Node's status, the controllers' driver, the list of problems, notifications, checks, metrics and drills.
+//! The Node's status, the controllers' driver, the list of problems, notifications, checks, metrics, drills and reboots.
 
 pub mod controllers;
 pub mod doctor;
@@ -7,3 +7,5 @@ pub mod monitor;
 pub mod node;
 pub mod notifications;
 pub mod problems;
+mod reboot_record;
+pub mod reboots;

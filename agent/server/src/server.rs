@@ -89,6 +89,7 @@ pub struct ApiServer {
     pub fabric: FabricHandle,
     pub monitor: Arc<agent_operations::monitor::Monitor>,
     pub inspector: Arc<agent_operations::problems::Inspector>,
+    pub pings: Arc<agent_members::members::probe::Pings>,
     pub drills: Arc<agent_operations::drills::Drills>,
     pub passwords: Arc<Passwords>,
     pub credential: agent_cluster::identity::credential::Credential,

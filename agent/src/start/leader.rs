@@ -59,6 +59,7 @@ pub async fn run(
                 () = images.objects.check_policy_types() => {}
                 () = backups::leader::lead(&backups, epoch) => {}
                 () = agent_operations::notifications::lead(&monitor.inspector, epoch) => {}
+                () = agent_operations::reboots::lead(&images.objects, &pings, epoch) => {}
                 () = sessions::run(&cluster.store) => {}
                 _ = leadership.wait_for(|state| state.epoch != Some(epoch)) => {}
             }

@@ -129,6 +129,8 @@ pub const RESTORED_REPLICAS: Version = RELEASE_0_4;
 pub const DISK_CONDITIONS: Version = RELEASE_0_4;
 /// Nodes publish their CDI devices, and give them to pods.
 pub const CDI_DEVICES: Version = RELEASE_0_4;
+/// The leader reboots nodes.
+pub const REBOOTS: Version = RELEASE_0_4;
 
 #[cfg(test)]
 mod tests {

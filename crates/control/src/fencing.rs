@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use api::Object;
 
 pub use leases::{INPUTS, Leases, RecordUpdate, confirmed_record};
-pub use policy::{is_exclusive, may_be_exclusive};
+pub use policy::{Delay, delay, is_exclusive, is_pinned, may_be_exclusive};
 
 /// The annotation of a Node that holds its [`Record`].
 pub const RECORD: &str = "skein.dev/fenced-pods";

@@ -1,9 +1,9 @@
-//! Explains what concerns the cluster as a whole: its quorum, store, keyring, backups, images and credentials.
+//! Explains what concerns the cluster as a whole: its quorum, store, keyring, backups, images, reboots and credentials.
 
 use api::skein_v1::copies::{State, describe_problem};
 use api::skein_v1::{
     BackupHealth, BackupResult, CREDENTIAL_KIND, CheckResult, ClusterPart, Diagnosis, ExpiringCredential,
-    Health, ObjectRef, StoreSize,
+    Health, ObjectRef, RebootRun, RebootState, StoreSize,
 };
 
 use crate::finding::{Cause, Finding, listed};
@@ -27,6 +27,7 @@ pub fn examine(reader: &Reader<'_>, part: ClusterPart) -> Option<Diagnosis> {
         ClusterPart::Backups => backups(reader.cluster()?.backups.as_ref()),
         ClusterPart::Images => images(reader, reader.cluster()?),
         ClusterPart::Notifications => notifications(reader)?,
+        ClusterPart::Reboots => reboots(reader.cluster()?.reboot.as_ref()),
     };
 
     Some(finding.doubted_if_stale(reader).into_entry(part.reference()))
@@ -163,6 +164,24 @@ fn images(reader: &Reader<'_>, facts: &ClusterFacts) -> Finding {
     }
 
     Finding::new(if causes.is_empty() { "all have enough copies" } else { "some lack copies" }, causes)
+}
+
+/// The run's message stays out: it may name the pods of any namespace.
+fn reboots(run: Option<&RebootRun>) -> Finding {
+    match run.and_then(|run| Some((run.state, run.current.as_ref()?))) {
+        Some((RebootState::Running, current)) => {
+            Finding::healthy(format!("{} {}", current.step, current.node))
+        }
+        Some((RebootState::Failed, current)) => {
+            let message = format!("The reboots have stopped while {} {}", current.step, current.node);
+            let remedy =
+                "See 'skein node reboot --status'. Then start another run, or dismiss this one with --cancel";
+            Finding::new("stopped", [Cause::failing("RebootFailed", &message).remedy(remedy)])
+        }
+        Some((RebootState::Succeeded | RebootState::Cancelled, _)) | None => {
+            Finding::healthy("none is in progress")
+        }
+    }
 }
 
 fn notifications(reader: &Reader<'_>) -> Option<Finding> {

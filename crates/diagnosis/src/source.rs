@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api::balancer::Range;
 use api::skein_v1::copies::ImageHealth;
-use api::skein_v1::{BackupHealth, DeliveryFailure, ExpiringCredential, StoreSize};
+use api::skein_v1::{BackupHealth, DeliveryFailure, ExpiringCredential, RebootRun, StoreSize};
 use api::typed::Protocol;
 use api::{Kind, Object};
 use ingress::Outcomes;
@@ -95,6 +95,8 @@ pub struct ClusterFacts {
     pub backups: Option<BackupHealth>,
     pub images: ImageHealth,
     pub credentials: Vec<ExpiringCredential>,
+    /// The current run, or else the last one.
+    pub reboot: Option<RebootRun>,
 }
 
 /// The public part of a TLS Secret.

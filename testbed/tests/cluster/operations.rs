@@ -1,6 +1,7 @@
 //! What operators do: adding and removing nodes, diagnosis, monitoring, drills and upgrades.
 
 mod census;
+mod cluster_file;
 pub mod diagnostics;
 pub mod doctor;
 pub mod drain;
@@ -13,6 +14,7 @@ pub mod notifications;
 mod overload;
 mod problems;
 pub mod real_machines;
+mod reboots;
 pub mod released;
 mod retention;
 pub mod scenario_drills;

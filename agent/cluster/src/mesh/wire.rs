@@ -157,6 +157,22 @@ pub enum Request {
     BlockChecksums { volume: String, offset: u64, length: u64 },
     /// Connect to the sender's API port at this address. Answered by `Reached`. From cluster version 7 on.
     ConnectBack { ip: IpAddr },
+    /// Report the receiver's boot for this run of reboots. Answered by `Boot`. From cluster version 7 on.
+    ReportBoot { run_id: String, checks_requirement: bool },
+    /// End this boot of the receiver, if the stored run orders that. From cluster version 7 on.
+    Reboot { boot_id: String },
+}
+
+/// What a node reports for a run of reboots.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct BootReport {
+    pub boot_id: String,
+    /// Whether its operating system asks for a reboot. `None` if that was not asked, or is unknown.
+    pub is_required: Option<bool>,
+    /// It has accepted the run's order in this boot.
+    pub is_rebooting: bool,
+    /// Why it cannot reboot.
+    pub failure: Option<String>,
 }
 
 /// What an operator wants done with the cluster's keys (`crate::keyring::rotation`).
@@ -314,6 +330,7 @@ pub enum Response {
     Listeners(Vec<(String, Vec<SocketAddr>)>),
     /// The XXH3 of each 4 KiB, or `None` where the disk reports an error.
     BlockChecksums(Vec<Option<u64>>),
+    Boot(BootReport),
 }
 
 /// The cluster versions that a joining node's binary supports. Sent before the `JoinRequest` from version 2 of

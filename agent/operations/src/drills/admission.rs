@@ -6,7 +6,7 @@ use agent_cluster::identity::roster::{self, Member};
 use agent_cluster::store::TransactError;
 use agent_objects::objects::{no_leader, write_error};
 use api::errors::ApiError;
-use api::skein_v1::{DrillKind, DrillRequest, MAX_DRILL_SECONDS};
+use api::skein_v1::{DrillKind, DrillRequest, MAX_DRILL_SECONDS, QuorumCheck};
 use control::features;
 use control::fencing::LEASE_SECONDS;
 use raft_store::View;
@@ -86,7 +86,7 @@ pub fn check(view: &View, request: &DrillRequest) -> Result<Member, DrillError> 
 #[derive(Debug, Default)]
 pub struct ClusterState {
     pub voters: BTreeSet<String>,
-    /// The nodes that do not respond, cannot store writes, or are in a drill.
+    /// The nodes that do not respond, cannot store writes, are in a drill or are rebooting.
     pub unavailable: BTreeSet<String>,
     pub is_leader: bool,
     pub pods: usize,
@@ -102,21 +102,10 @@ pub struct Admitted {
 }
 
 pub fn admit(request: &DrillRequest, state: &ClusterState) -> Result<Admitted, DrillError> {
-    let ClusterState { voters, unavailable, .. } = state;
-    let remaining_voters = voters.difference(unavailable).filter(|voter| **voter != request.node).count();
-    let majority = voters.len() / 2 + 1;
+    let QuorumCheck { holds, summary: voter_summary } =
+        QuorumCheck::without(&request.node, &state.voters, &state.unavailable);
 
-    let mut voter_summary =
-        format!("{remaining_voters} of {} voters would remain, and it needs {majority}", voters.len());
-    let unavailable_voters: Vec<&str> = voters.intersection(unavailable).map(String::as_str).collect();
-    if !unavailable_voters.is_empty() {
-        voter_summary += &format!(
-            " (already down, unable to store writes or in a drill: {})",
-            unavailable_voters.join(", ")
-        );
-    }
-
-    let loses_quorum = remaining_voters < majority;
+    let loses_quorum = !holds;
     if loses_quorum && !request.force {
         return Err(DrillError::Quorum(voter_summary));
     }

@@ -36,7 +36,7 @@ fn path(run: &Path) -> PathBuf {
     run.join("drill.json")
 }
 
-fn boot_id() -> String {
+pub(crate) fn boot_id() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().into()
 }
 

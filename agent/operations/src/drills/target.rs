@@ -13,19 +13,18 @@ use agent_cluster::mesh::wire::Response;
 use agent_cluster::store::{Attempts, TransactError};
 use agent_cluster::{clock, restart};
 use agent_cores::timing;
-use agent_members::members::fitness::unable_to_write;
 use agent_pods::pods::processes;
 use api::skein_v1::{DRILL_DELAY, Drill, DrillKind, DrillRequest, DrillResponse};
-use futures_util::future::join_all;
 use netfabric::Protocol;
 use netfabric::drill::{Isolation, StopToken};
-use raft_store::{NodeId, View};
+use raft_store::View;
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
 use super::admission::{self, ClusterState, DrillError};
 use super::records::{self, Record};
-use super::{Drills, StartRequest, local};
+use super::{Drills, StartRequest, local, unavailable_nodes};
+use crate::reboot_record;
 
 fn node_error(error: impl ToString) -> DrillError {
     DrillError::Node(error.to_string())
@@ -115,21 +114,19 @@ impl Drills {
         }
     }
 
-    /// Probes the voters, because the store learns of a failure only a moment later.
     async fn cluster_state(&self, view: &View) -> ClusterState {
         let Cluster { mesh, store, .. } = &*self.cluster;
         let me = self.cluster.me();
 
+        let mut unavailable = unavailable_nodes(&self.cluster, &self.pings, view).await;
+        if let Some(reboot) = reboot_record::Record::of(view) {
+            unavailable.extend(reboot.run.ordered().map(|order| order.node.clone()));
+        }
+
         let voters = &view.members().voters;
-        let is_silent =
-            async |id: &NodeId| (*id != me && !self.pings.agent_responds(mesh, *id).await).then_some(*id);
-        let silent_voters = join_all(voters.iter().map(is_silent)).await.into_iter().flatten();
-        let down_nodes = silent_voters.chain(unable_to_write(store, view)).map(|id| mesh.name_of(id));
         ClusterState {
             voters: voters.iter().map(|id| mesh.name_of(*id)).collect(),
-            unavailable: down_nodes
-                .chain(records::all(view).into_iter().map(|record| record.drill.node))
-                .collect(),
+            unavailable,
             is_leader: store.leader() == Some(me),
             pods: self.runtime.pods().await.iter().filter(|pod| !pod.released).count(),
             fenced_pods: self.runtime.deadlines().len(),

@@ -6,6 +6,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent_cluster::store;
+use agent_objects::objects::replicated;
 use api::containers::{ATTACHED, CONTAINER};
 use api::skein_v1::{
     CLUSTER_KIND, ChainLink, ClusterPart, Diagnosis, Health, ObjectRef, RootCause, Severity,
@@ -19,6 +20,7 @@ use super::basic_alerts;
 use super::explanations::{self, WORKLOAD_KINDS};
 use super::queue::Queue;
 use super::settings::Receiver;
+use crate::reboot_record;
 
 /// Further problems of a namespace wait until these have ended, so that one tenant cannot fill the queues.
 const MAX_PER_NAMESPACE: usize = 50;
@@ -74,7 +76,39 @@ pub fn of(view: &View, list: &[Diagnosis], now: Timestamp) -> Observations {
     }
 
     explanations::add(&mut observations, list);
+    if let Some(node) = reboot_record::Record::of(view).as_ref().and_then(|record| record.excused_node(now)) {
+        excuse_reboot(view, &mut observations, node);
+    }
+
     observations
+}
+
+/// Holds back the alerts for a rebooting node and for the redundancy that it takes along. Outages are still announced.
+fn excuse_reboot(view: &View, observations: &mut Observations, node: &str) {
+    let mut expected =
+        BTreeSet::from([AlertId { name: AlertName::NodeDown, subject: format!("node/{node}") }]);
+    for volume in replicated::list(view) {
+        if volume.record.replica_on(node).is_some() && volume.status() == api::replication::Status::Degraded {
+            expected.insert(AlertId {
+                name: AlertName::VolumeDegraded,
+                subject: format!("persistentvolume/{}", volume.volume),
+            });
+        }
+    }
+
+    for (id, observation) in observations {
+        let is_expected = match &*observation {
+            Observation::Unsteady { alert, explained_by: Some(explanation) } => {
+                alert.severity == Some(Severity::Warning)
+                    && explanation.is_covered(|cause| expected.contains(cause))
+            }
+            _ => expected.contains(id),
+        };
+
+        if is_expected {
+            *observation = Observation::Undecided;
+        }
+    }
 }
 
 fn announced(view: &View) -> BTreeSet<AlertId> {

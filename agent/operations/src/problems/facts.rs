@@ -21,6 +21,7 @@ use netfabric::overlap::HostNetwork;
 use raft_store::{NodeId, View};
 
 use super::Inputs;
+use crate::reboot_record;
 
 pub(super) fn of(inputs: &Inputs) -> ClusterFacts {
     let view = &inputs.view;
@@ -60,6 +61,7 @@ pub(super) fn of(inputs: &Inputs) -> ClusterFacts {
         is_eviction_paused: eviction_pause::is_on(view),
         backups: agent_storage::backups::health(view),
         images: report::image_health(view, &down_ids),
+        reboot: reboot_record::Record::of(view).map(|record| record.run),
         credentials: expiry::unrenewed(view).iter().filter_map(|info| expiry::report(info, now_s)).collect(),
     }
 }

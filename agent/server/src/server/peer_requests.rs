@@ -27,6 +27,7 @@ use agent_members::recovery::rebuild::admission::{self, RejoinRequest};
 use agent_members::recovery::{Recovery, consistency};
 use agent_network::network::{FabricHandle, draining};
 use agent_objects::access::tokens::issue;
+use agent_operations::reboots::machine;
 use agent_pods::builds::commit;
 use agent_storage::replication::checksums;
 use futures_util::future::BoxFuture;
@@ -138,6 +139,7 @@ fn is_periodic(request: &Request) -> bool {
             | Request::Checksums
             | Request::BlockChecksums { .. }
             | Request::Clocks
+            | Request::ReportBoot { .. }
             | Request::Progress { .. }
             | Request::ConfirmLeases
             | Request::Report(_)
@@ -257,6 +259,10 @@ async fn handle(
         Request::ConfirmLeases => agent_pods::pods::fencing::confirm_leases(cluster, from).await,
         Request::StartDrill(bytes) => peers.drills.handle_start(&bytes).await,
         Request::StopDrill { id } => peers.drills.handle_stop(&id).await,
+        Request::ReportBoot { run_id, checks_requirement } => {
+            Response::Boot(machine::report(&cluster.config, &run_id, checks_requirement).await)
+        }
+        Request::Reboot { boot_id } => machine::reboot(cluster, &peers.pings, &boot_id).await,
         Request::CopyVolume { id, volume } => {
             return agent_storage::volume_moves::serve(&peers.mover, from, &id, &volume, send, receive).await;
         }

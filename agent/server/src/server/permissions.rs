@@ -210,7 +210,9 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         | Endpoint::PlanBuild
         | Endpoint::SearchBackups => Attributes::everything(),
 
-        Endpoint::ClusterStatus | Endpoint::History => skein("get", "cluster/status"),
+        Endpoint::ClusterStatus | Endpoint::History | Endpoint::RemovedNodes => {
+            skein("get", "cluster/status")
+        }
         // The result names pods, volumes and images of all namespaces.
         Endpoint::Failover => {
             return vec![
@@ -226,6 +228,7 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         Endpoint::Subnets => skein("get", "cluster/network"),
         Endpoint::CreateJoinToken => skein("create", "cluster/jointokens"),
         Endpoint::ListJoinTokens => skein("list", "cluster/jointokens"),
+        Endpoint::RevokeJoinToken(_) | Endpoint::RevokeAllJoinTokens => skein("delete", "cluster/jointokens"),
         Endpoint::SetVoters => skein("update", "cluster/voters"),
         Endpoint::SetTimeoutFactor => skein("update", "cluster/timeout-factor"),
         Endpoint::GetApiAddress => skein("get", "cluster/apiaddress"),
@@ -238,11 +241,17 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         Endpoint::SetRebalancing => skein("update", "cluster/rebalancing"),
         Endpoint::Rebalance => skein("create", "cluster/rebalancing"),
         Endpoint::Recover | Endpoint::ConfirmDead => skein("create", "cluster/recovery"),
+        Endpoint::CompareSecrets => Attributes::everything(),
 
         Endpoint::NodeUsage(name) | Endpoint::RecentNodeUsage(name) => core("get", "nodes/stats", "", name),
         Endpoint::LastCopies(_) => skein("list", "images"),
         Endpoint::CopyImages(_) => skein("update", "images"),
         Endpoint::RemoveNode(name) => core("delete", "nodes", "", name),
+
+        Endpoint::GetReboot | Endpoint::GetRebootWindow => skein("get", "cluster/reboots"),
+        Endpoint::StartReboot => skein("create", "cluster/reboots"),
+        Endpoint::CancelReboot => skein("delete", "cluster/reboots"),
+        Endpoint::SetRebootWindow => skein("update", "cluster/reboots"),
 
         // The handlers of these read further objects only if the caller may.
         Endpoint::AllProblems => core("list", "pods", "", ""),

@@ -5,6 +5,7 @@ mod api_address;
 mod authentication;
 pub mod backups;
 pub(crate) mod build;
+mod cluster_document;
 pub(crate) mod containers;
 mod credentials;
 mod diagnosis;
@@ -22,6 +23,7 @@ mod nodes;
 mod notifications;
 mod own_images;
 mod rebalancing;
+mod reboots;
 mod remote_build;
 mod replicated;
 mod rotation;
@@ -140,6 +142,8 @@ async fn dispatch(
         Endpoint::Subnets => network::subnets(),
         Endpoint::CreateJoinToken => create_join_token(cluster, query.is_true("noVoter")).await,
         Endpoint::ListJoinTokens => join_tokens::list(cluster).await,
+        Endpoint::RevokeJoinToken(id) => join_tokens::revoke(cluster, id).await,
+        Endpoint::RevokeAllJoinTokens => join_tokens::revoke_all(cluster).await,
         Endpoint::SetVoters => maintenance::pin_voters(&cluster.store, request).await,
         Endpoint::SetTimeoutFactor => maintenance::set_timeout_factor(&cluster.store, request).await,
         Endpoint::GetApiAddress => api_address::get(cluster).await,
@@ -157,6 +161,8 @@ async fn dispatch(
         Endpoint::GetRotation => rotation::status(cluster).await,
         Endpoint::Rotate => rotation::change(&server.keyring, caller, request).await,
         Endpoint::Recover => maintenance::recover(&server.recovery, request).await,
+        Endpoint::CompareSecrets => cluster_document::compare_secrets(&server.keyring, request).await,
+        Endpoint::RemovedNodes => cluster_document::removed_nodes(cluster).await,
 
         Endpoint::NodeUsage(name) => machine_usage::handle(cluster, name).await,
         Endpoint::RecentNodeUsage(name) => machine_usage::recent_of_node(&server.monitor, name).await,
@@ -172,6 +178,12 @@ async fn dispatch(
             nodes::set_address(cluster, &server.credential, read_json(request).await?).await
         }
         Endpoint::Locate(address) => nodes::locate(cluster, address).await,
+
+        Endpoint::GetReboot => reboots::status(cluster).await,
+        Endpoint::StartReboot => reboots::start(cluster, &server.pings, caller, request).await,
+        Endpoint::CancelReboot => reboots::cancel(cluster, caller).await,
+        Endpoint::GetRebootWindow => reboots::window(cluster).await,
+        Endpoint::SetRebootWindow => reboots::set_window(cluster, caller, request).await,
 
         Endpoint::AllProblems => diagnosis::problems(server, caller, None).await,
         Endpoint::Problems(namespace) => diagnosis::problems(server, caller, Some(namespace)).await,

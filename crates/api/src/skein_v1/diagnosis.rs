@@ -26,10 +26,11 @@ pub enum ClusterPart {
     Backups,
     Images,
     Notifications,
+    Reboots,
 }
 
 impl ClusterPart {
-    pub const ALL: [ClusterPart; 7] = [
+    pub const ALL: [ClusterPart; 8] = [
         ClusterPart::Quorum,
         ClusterPart::Store,
         ClusterPart::Keyring,
@@ -37,6 +38,7 @@ impl ClusterPart {
         ClusterPart::Backups,
         ClusterPart::Images,
         ClusterPart::Notifications,
+        ClusterPart::Reboots,
     ];
 
     pub fn name(self) -> &'static str {
@@ -48,6 +50,7 @@ impl ClusterPart {
             ClusterPart::Backups => "backups",
             ClusterPart::Images => "images",
             ClusterPart::Notifications => "notifications",
+            ClusterPart::Reboots => "reboots",
         }
     }
 

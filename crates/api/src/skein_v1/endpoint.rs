@@ -80,6 +80,8 @@ endpoints! {
     Subnets = GET ["network", "subnets"];
     CreateJoinToken = POST ["tokens"];
     ListJoinTokens = GET ["tokens"];
+    RevokeJoinToken(id) = DELETE ["tokens", id];
+    RevokeAllJoinTokens = DELETE ["tokens"];
     SetVoters = PUT ["voters"];
     SetTimeoutFactor = PUT ["timeout-factor"];
     GetApiAddress = GET ["api-address"];
@@ -97,6 +99,10 @@ endpoints! {
     GetRotation = GET ["rotation"];
     Rotate = POST ["rotation"];
     Recover = POST ["recover"];
+    /// Whether a setting has these secrets, which no route returns.
+    CompareSecrets = POST ["secret-comparisons"];
+    /// The names of former nodes. Needs a quorum.
+    RemovedNodes = GET ["removed-nodes"];
 
     // Nodes.
     NodeUsage(name) = GET ["nodes", name, "usage"];
@@ -109,6 +115,14 @@ endpoints! {
     Locate(address) = POST ["locate", address];
     /// Changes the address of the node that serves the request.
     SetNodeAddress = PUT ["node-address"];
+
+    // Reboots.
+    GetReboot = GET ["reboot"];
+    StartReboot = POST ["reboot"];
+    /// Responds with the status from before the cancellation.
+    CancelReboot = DELETE ["reboot"];
+    GetRebootWindow = GET ["reboot-window"];
+    SetRebootWindow = PUT ["reboot-window"];
 
     // Diagnosis.
     AllProblems = GET ["problems"];

@@ -68,6 +68,22 @@ impl ReplicatedVolume {
         Status::of(&self.record, |node| self.node_state(node)).with_usage(self.usage)
     }
 
+    /// Whether maintenance of the node must wait for this volume. A node that is down cannot get any less available.
+    pub fn delays_maintenance(&self, node: &str) -> bool {
+        let has_copy = self.record.replica_on(node).is_some();
+        has_copy
+            && !self.is_down(node)
+            && !matches!(self.status_for_maintenance(node), Status::Healthy | Status::Deleting)
+    }
+
+    /// A node's own impairment does not count, because it may be the reason for the maintenance.
+    pub fn status_for_maintenance(&self, node: &str) -> Status {
+        Status::of(&self.record, |name| match self.node_state(name) {
+            NodeState::Impaired if name == node => NodeState::Working,
+            state => state,
+        })
+    }
+
     /// What is wrong with the copies, and with their nodes.
     pub fn problems(&self) -> Vec<String> {
         let mut problems = self.record.problems();

@@ -8,6 +8,7 @@ pub(crate) mod chaos;
 pub(crate) mod contexts;
 pub(crate) mod credentials;
 pub(crate) mod doctor;
+pub(crate) mod document;
 mod drain;
 mod encryption;
 mod failover;
@@ -17,10 +18,12 @@ mod node;
 mod node_address;
 pub(crate) mod notifications;
 pub(crate) mod rebalance;
+mod reboot;
 pub(crate) mod recovery;
 mod rotation;
 pub(crate) mod snapshot;
 mod status;
+mod tokens;
 pub(crate) mod upgrade;
 pub(crate) mod users;
 
@@ -31,21 +34,20 @@ use std::process::ExitCode;
 use api::members::parse_address;
 use api::skein_v1::copies::ImageHealth;
 use api::skein_v1::{
-    self, Endpoint, InitRequest, JoinRequest, JoinToken, JoinTokenInfo, RecoveryKey, SetupSupport,
-    TimeoutFactor, VoterCount,
+    self, Endpoint, InitRequest, JoinRequest, RecoveryKey, SetupSupport, TimeoutFactor, VoterCount,
 };
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
 use super::CommandError;
-use crate::client::{Client, decode};
-use crate::commands::listing::ListOutput;
+use crate::client::{Client, decode, tunnel};
 use crate::output;
 pub use drain::{Drain, NodeNames};
 pub use node::Node;
 use node_address::AddressFlags;
 use status::member_table;
 pub use status::status;
+pub use tokens::Token;
 
 pub type ClusterStatus = skein_v1::ClusterStatus<ImageHealth>;
 pub type SetupResponse = skein_v1::SetupResponse<ImageHealth>;
@@ -268,48 +270,6 @@ pub fn resolve_mesh_address(text: &str) -> Result<SocketAddr, CommandError> {
 }
 
 #[derive(Debug, Subcommand)]
-pub enum Token {
-    /// Create and print a join token.
-    Create {
-        /// Nodes that join with this token never become voters.
-        #[arg(long)]
-        no_voter: bool,
-    },
-    /// List the join tokens that have not expired. The tokens themselves are not stored.
-    #[command(visible_alias = "list")]
-    Ls(ListOutput),
-}
-
-impl Token {
-    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let no_voter = match self {
-            Token::Create { no_voter } => no_voter,
-            Token::Ls(format) => return list_tokens(client, format).await,
-        };
-
-        let JoinToken { address, token } =
-            client.post(&Endpoint::CreateJoinToken.with_query(&format!("noVoter={no_voter}")), &()).await?;
-        print_join(&address, &token);
-        Ok(())
-    }
-}
-
-async fn list_tokens(client: &Client, format: ListOutput) -> Result<(), CommandError> {
-    let tokens: Vec<JoinTokenInfo> = match client.fetch(&Endpoint::ListJoinTokens.path()).await {
-        Err(error) if error.code() == Some(404) => return Err(CommandError::OlderAgent),
-        tokens => tokens?,
-    };
-
-    let row = |JoinTokenInfo { id, expires, no_voter }: &JoinTokenInfo| {
-        vec![id.clone(), expires.to_string(), if *no_voter { "no" } else { "yes" }.to_string()]
-    };
-    let rows: Vec<Vec<String>> = tokens.iter().map(row).collect();
-    format.print(&tokens, || output::layout(&["ID", "EXPIRES", "MAY VOTE"].map(String::from), &rows));
-
-    Ok(())
-}
-
-#[derive(Debug, Subcommand)]
 pub enum Cluster {
     /// Show the leader, the voters, the state of each node and the current revision.
     Status {
@@ -321,6 +281,17 @@ pub enum Cluster {
         #[command(flatten)]
         output: super::Output,
     },
+    /// Print the machines, address pools and settings as a cluster file, without secrets.
+    Export(document::Export),
+    /// Show what 'skein cluster apply' would change.
+    ///
+    /// The exit code is 0 if there are no differences, 1 if there are, and 2 on an error.
+    Diff(document::Diff),
+    /// Install the machines of a cluster file over SSH, and apply its settings. No node is removed.
+    Apply(document::Apply),
+    /// Connect standard input and output to the agent's socket. 'skein cluster apply' runs this over SSH.
+    #[command(hide = true)]
+    DialStdio,
     /// Predict, for each node, what would happen if it died now. Exits with 3 if there is a risk.
     CheckFailover(failover::CheckFailover),
     /// Recover from a permanent loss of quorum. Without --yes, only shows the plan.
@@ -386,6 +357,13 @@ impl Cluster {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
         let result = match self {
             Cluster::CheckFailover(check) => return check.run(client).await,
+            Cluster::Diff(diff) => return Ok(diff.run(client).await),
+            Cluster::Export(export) => export.run(client).await,
+            Cluster::Apply(apply) => Box::pin(apply.run(client)).await,
+            Cluster::DialStdio => match client.socket() {
+                Some(socket) => Ok(tunnel::serve(socket).await?),
+                None => Err(CommandError::Failed("run this as root on a node".into())),
+            },
             Cluster::Status { output } => status(client, &output).await,
             Cluster::History { output } => history(client, &output).await,
             Cluster::Voters { count } => {

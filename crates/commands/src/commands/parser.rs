@@ -253,7 +253,7 @@ mod tests {
             assert!(error.contains("unrecognized subcommand") && !error.contains("similar"), "{error}");
         }
 
-        assert!(!read("node reboot a").contains("reset"), "{}", read("node reboot a"));
+        assert!(!read("node restart a").contains("reset"), "{}", read("node restart a"));
     }
 
     #[test]

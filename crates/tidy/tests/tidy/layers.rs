@@ -53,7 +53,17 @@ pub const LAYERS: &[(&str, &[&str])] = &[
     ("agent/storage", &["volume_moves", "replication", "backups", "fuzzing"]),
     (
         "agent/operations",
-        &["controllers", "node", "problems", "notifications", "doctor", "monitor", "drills"],
+        &[
+            "controllers",
+            "node",
+            "reboot_record",
+            "problems",
+            "notifications",
+            "doctor",
+            "monitor",
+            "drills",
+            "reboots",
+        ],
     ),
     ("agent/server", &["docker", "server", "fuzzing"]),
     ("agent", &["start"]),

@@ -214,7 +214,10 @@ fn retiring_nodes_keeps_every_acknowledged_image() {
     assert_eq!(image_health(world), json!({"lost": [], "unavailable": [], "underReplicated": []}));
 
     // The last node can be drained too, and still takes images.
-    assert_contains_all(&succeeds(world, 0, "node drain host1"), &["every node is cordoned", SMALL_IMAGE]);
+    assert_contains_all(
+        &succeeds(world, 0, "node drain host1"),
+        &["every node is cordoned", SMALL_IMAGE, "loses its quorum"],
+    );
     assert!(push(&clients[0], "alone", b"alone"));
 }
 

@@ -3,15 +3,17 @@
 
 use api::Object;
 use api::errors::ApiError;
-use api::typed::Pod;
+use api::typed::{Node, Pod};
 use api::webhooks::Operation;
 use control::admission::Request;
 use raft_store::View;
+use serde_json::json;
 
 use super::Admission;
 use crate::access::{AUTHENTICATED, User};
+use crate::objects::delete::DeleteOptions;
 use crate::objects::model::Model;
-use crate::objects::{Objects, Part, WriteOptions, priority};
+use crate::objects::{Objects, Part, Target, WriteOptions, priority};
 
 impl Objects {
     /// The object as the webhooks and policies admit it, or the message for its owner's `FailedCreate` event.
@@ -43,6 +45,22 @@ impl Objects {
 
         admission_steps.await.map_err(|error| stable_message(&original, &error))?;
         Ok(new)
+    }
+
+    /// Evicts a pod as the node controller. Webhooks, policies and disruption budgets can refuse that.
+    pub async fn evict_for_controller(&self, view: &View, pod: &Object) -> Result<(), ApiError> {
+        let target = Target::of(Pod::KIND, pod);
+        let metadata = json!({"namespace": target.namespace, "name": target.name});
+        let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": metadata});
+
+        let model = Model::builtin(Pod::KIND);
+        let user = controller_user(Node::KIND.kind);
+        let admission = self.admission(&model, Operation::Create, target.namespace, WriteOptions::default());
+        let admission = Admission { user: Some(&user), ..admission }.for_subresource("eviction");
+        admission.check_options(view, target.name, eviction).await?;
+
+        let options = DeleteOptions { evicts: true, ..DeleteOptions::with_uid_of(pod) };
+        self.delete(target, &options).await.map(drop)
     }
 }
 

@@ -239,3 +239,33 @@ fn unfit_node_explains_its_own_symptoms() {
         ["NodeUnfit node/b StoreFull", "DiskFilling node/b DiskPressure node/b"]
     );
 }
+
+#[test]
+fn rebooting_node_is_announced_only_when_it_is_late() {
+    let mut bed = Bed::new(&["a", "b"]);
+    bed.change("Node", "b", |node| *node = with_health(node, health::Health::Dead, Timestamp::UNIX_EPOCH));
+    let list = [
+        entry(Health::Failing, "NodeDown", "Node/b"),
+        entry(Health::Degraded, "VotersMissing", "Cluster/quorum Node/b"),
+        entry(Health::Failing, "NodeDown", "StatefulSet/shop/db Pod/shop/db-0 Node/b"),
+    ];
+
+    for (state, node, minutes, count) in
+        [("Running", "b", 9, 1), ("Running", "b", 10, 3), ("Running", "a", 1, 3), ("Failed", "b", 1, 3)]
+    {
+        let run = json!({
+            "id": "1", "started": NOW, "options": {}, "state": state, "message": "",
+            "current": {"node": node, "step": "Rebooting"}, "pending": [], "rebooted": [], "skipped": [],
+        });
+        let ordered_at = NOW - jiff::SignedDuration::from_mins(minutes);
+        let record = json!({"run": run, "clusterEpoch": 0, "baseline": {}, "orderedAt": ordered_at});
+        bed.commit(TransactionBuilder::new().put(reboot_record::KEY, record.to_string()).build());
+
+        let observations = of(&bed.view(), &list, NOW);
+        assert_eq!(
+            observations.values().filter_map(Observation::alert).count(),
+            count,
+            "{state} {node} {minutes}"
+        );
+    }
+}

@@ -1,17 +1,20 @@
 //! `skein cordon`, `uncordon` and `drain`: prepare a node for maintenance.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api::skein_v1::Endpoint;
+use api::fitness::Cause;
 use api::skein_v1::copies::{CopyFailure, DrainProgress};
+use api::skein_v1::{Endpoint, MemberState, MemberStatus, QuorumCheck};
 use api::typed::{DaemonSet, OwnerReference};
 use clap::Args;
 use hyper::Method;
 use portable::clock;
 use serde_json::{Value, json};
 
+use super::ClusterStatus;
 use super::backup::{Departure, repository_warning};
-use crate::client::Client;
+use crate::client::{Client, decode};
 use crate::commands::docker::volume::{moves, replicated};
 use crate::commands::kubernetes::resources;
 use crate::commands::{CommandError, durations};
@@ -135,6 +138,35 @@ const COPY_RETRY_MS: u64 = 10_000;
 const COPY_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) async fn drain(client: &Client, name: &str, options: &DrainOptions) -> Result<(), CommandError> {
+    let result = vacate(client, name, options).await;
+
+    // Last, because the vote may have moved meanwhile. A user may drain without the right to read the status.
+    if let Ok(status) = client.poll(&Endpoint::ClusterStatus.path()).await.and_then(decode)
+        && let Some(warning) = quorum_warning(&status, name)
+    {
+        output::warn(&warning);
+    }
+
+    result
+}
+
+fn quorum_warning(status: &ClusterStatus, name: &str) -> Option<String> {
+    let is_available = |member: &&MemberStatus| {
+        member.state == MemberState::Alive
+            && !member.disk_full
+            && !member.unfit_cause().is_some_and(Cause::is_stale)
+    };
+    let available: BTreeSet<String> =
+        status.members.iter().filter(is_available).map(|member| member.name.clone()).collect();
+    let voters: BTreeSet<String> = status.voters.iter().cloned().collect();
+
+    let QuorumCheck { holds, summary } = QuorumCheck::without(name, &voters, &(&voters - &available));
+    (voters.contains(name) && !holds).then(|| {
+        format!("the cluster loses its quorum if \"{name}\" goes down now: {summary}. Check the voters with 'skein node ls' first")
+    })
+}
+
+async fn vacate(client: &Client, name: &str, options: &DrainOptions) -> Result<(), CommandError> {
     if options.dry_run.as_deref().is_some_and(|mode| mode != "none") {
         return preview(client, name, options.force).await;
     }

@@ -1,4 +1,4 @@
-//! `skein node`: listing, removing, draining and resetting nodes.
+//! `skein node`: listing, removing, draining, rebooting and resetting nodes.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::backup::Departure;
 use super::drain::{DrainOptions, drain, pods_of, set_drained};
+use super::reboot::{self, Reboot};
 use super::{ClusterStatus, member_table, rotation};
 use crate::client::{Client, ClientError, escape};
 use crate::commands::CommandError;
@@ -58,6 +59,13 @@ pub enum Node {
     Undrain {
         /// Node name.
         name: String,
+    },
+    /// Drain and reboot nodes, one at a time, and wait after each until everything is healthy again.
+    Reboot(Reboot),
+    /// Show or set the weekly window in which the nodes that require a reboot get one.
+    RebootWindow {
+        /// Days, times and an optional time zone, as in 'Sat,Sun 02:00-05:00 Europe/Berlin'; or 'off'.
+        window: Vec<String>,
     },
     /// Confirm that an unreachable node is powered off, so that its pods are replaced now
     ConfirmDead {
@@ -122,6 +130,8 @@ impl Node {
                 set_drained(client, &name, false).await?;
                 println!("\"{name}\" is schedulable again.");
             }
+            Node::Reboot(reboot) => reboot.run(client).await?,
+            Node::RebootWindow { window } => reboot::window(client, &window).await?,
             Node::ConfirmDead { name: Some(name) } => confirm_dead(client, &name).await?,
             Node::ConfirmDead { name: None } => {
                 let EvictionResumed { was_paused } = client.post(&Endpoint::ConfirmDead.path(), &()).await?;

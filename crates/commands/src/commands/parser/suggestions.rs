@@ -7,7 +7,7 @@ use clap::Command;
 use super::nearest;
 
 /// Commands with these names are never suggested.
-const DESTRUCTIVE: [&str; 26] = [
+const DESTRUCTIVE: [&str; 27] = [
     "confirm-dead",
     "delete",
     "disable",
@@ -19,6 +19,7 @@ const DESTRUCTIVE: [&str; 26] = [
     "pause",
     "promote",
     "prune",
+    "reboot",
     "recover",
     "recovery-key",
     "repair",

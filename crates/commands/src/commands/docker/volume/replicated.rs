@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use api::containers::names;
-use api::replication::{NodeState, ReplicaState, Request, Status};
+use api::replication::{ReplicaState, Request, Status};
 use api::skein_v1::{DestinationRequest, Endpoint, PromoteRequest, ReplicatedVolume};
 use clap::Args;
 use portable::clock;
@@ -287,22 +287,6 @@ fn describe_move(volume: &ReplicatedVolume, node: &str) -> String {
     with_problems(step, &volume.problems())
 }
 
-/// Whether maintenance of the node must wait for this volume. A node that is down cannot get any less available.
-fn delays_maintenance(volume: &ReplicatedVolume, node: &str) -> bool {
-    let has_copy = volume.record.replica_on(node).is_some();
-    has_copy
-        && !volume.is_down(node)
-        && !matches!(status_for_maintenance(volume, node), Status::Healthy | Status::Deleting)
-}
-
-/// A node's own impairment does not count, because it may be the reason for the maintenance.
-fn status_for_maintenance(volume: &ReplicatedVolume, node: &str) -> Status {
-    Status::of(&volume.record, |name| match volume.node_state(name) {
-        NodeState::Impaired if name == node => NodeState::Working,
-        state => state,
-    })
-}
-
 /// Waits until the volumes that have a copy on the node are healthy. The error of a timeout names the others.
 pub async fn wait_until_healthy(client: &Client, node: &str, timeout: Duration) -> Result<(), CommandError> {
     let started_ms = clock::millis();
@@ -317,7 +301,7 @@ pub async fn wait_until_healthy(client: &Client, node: &str, timeout: Duration) 
             result => result?,
         };
 
-        let awaited_volumes = volumes.iter().filter(|volume| delays_maintenance(volume, node));
+        let awaited_volumes = volumes.iter().filter(|volume| volume.delays_maintenance(node));
         let states: Vec<String> = awaited_volumes.map(describe_state).collect();
         if states.is_empty() {
             return Ok(());
@@ -356,7 +340,7 @@ pub async fn move_primaries_away(client: &Client, node: &str) -> Result<(), Comm
     let mut refusals = Vec::new();
     let mut moves = Vec::new();
     for volume in primaries_on(client, node).await? {
-        if status_for_maintenance(&volume, node) != Status::Healthy {
+        if volume.status_for_maintenance(node) != Status::Healthy {
             refusals.push((volume.volume.clone(), describe_state(&volume)));
             continue;
         }
@@ -391,7 +375,7 @@ pub async fn move_primaries_away(client: &Client, node: &str) -> Result<(), Comm
 
 #[cfg(test)]
 mod tests {
-    use api::replication::Record;
+    use api::replication::{NodeState, Record};
 
     use super::*;
 
@@ -408,15 +392,15 @@ mod tests {
     #[test]
     fn only_an_unhealthy_volume_with_a_copy_on_the_node_delays_its_maintenance() {
         let mut degraded = volume(ReplicaState::Stale);
-        assert!(delays_maintenance(&degraded, "a") && delays_maintenance(&degraded, "b"));
-        assert!(!delays_maintenance(&degraded, "c"));
-        assert!(!delays_maintenance(&volume(ReplicaState::InSync), "a"));
+        assert!(degraded.delays_maintenance("a") && degraded.delays_maintenance("b"));
+        assert!(!degraded.delays_maintenance("c"));
+        assert!(!volume(ReplicaState::InSync).delays_maintenance("a"));
 
         degraded.down_nodes.push("b".into());
-        assert!(delays_maintenance(&degraded, "a") && !delays_maintenance(&degraded, "b"));
+        assert!(degraded.delays_maintenance("a") && !degraded.delays_maintenance("b"));
 
         degraded.record.request = Some(Request::Delete);
-        assert!(!delays_maintenance(&degraded, "a"));
+        assert!(!degraded.delays_maintenance("a"));
     }
 
     #[test]
@@ -424,8 +408,8 @@ mod tests {
         let mut volume = volume(ReplicaState::InSync);
         volume.impaired_nodes.push("b".into());
 
-        assert!(delays_maintenance(&volume, "a"));
-        assert!(!delays_maintenance(&volume, "b"));
+        assert!(volume.delays_maintenance("a"));
+        assert!(!volume.delays_maintenance("b"));
     }
 
     #[test]

@@ -1,3 +1,5 @@
+//! The planner's decision at each step, under each condition.
+
 use api::skein_v1::RebootStep::{Checking, Draining, Rebooting, Recovering};
 
 use super::*;

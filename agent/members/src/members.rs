@@ -11,6 +11,7 @@ pub mod eviction_pause;
 pub mod failure_detector;
 pub mod feed_candidates;
 pub mod fitness;
+pub mod former_members;
 pub mod gossip;
 pub mod incarnations;
 pub mod join;

@@ -27,7 +27,8 @@ const RETAINED: &[(Kind, &str, u64)] = &[
 ];
 
 /// What those rules limit by number instead of by age. The history has 1,000 entries and a summary.
-const LIMITED: &[(Kind, &str, u64)] = &[(Kind::StoreKeys, "history/", 1001)];
+const LIMITED: &[(Kind, &str, u64)] =
+    &[(Kind::StoreKeys, "history/", 1001), (Kind::StoreKeys, "removed/", 1000)];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {

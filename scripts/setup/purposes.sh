@@ -247,6 +247,8 @@ needs_of() {
             needs_of_python
             ;;
         programs)
+            need /usr/sbin/sshd openssh-server any_exists /usr/sbin/sshd # installation over SSH
+            need_program sudo
             needs_of_conda_forge
             needs_of_python
             need_program named bind9 # for the DNS-01 challenge

@@ -1,4 +1,4 @@
-//! HTTP client for the agent's API, on its Unix socket or through a kubeconfig.
+//! HTTP client for the agent's API, on its Unix socket, through a kubeconfig or over SSH.
 //!
 //! Turns failures into error messages. It does not depend on any command.
 
@@ -8,6 +8,7 @@ mod local_reads;
 mod plugin;
 mod reasons;
 mod remote;
+pub mod tunnel;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -31,6 +32,7 @@ use tokio::net::UnixStream;
 pub use api::skein_v1::escape;
 use local_reads::LocalReads;
 use remote::Remote;
+use tunnel::Tunnel;
 
 /// The number of retries while the agent is starting, and their interval.
 const STARTING_RETRIES: usize = 20;
@@ -114,6 +116,7 @@ pub struct Client {
 enum Transport {
     Socket(PathBuf),
     Remote(Arc<Remote>),
+    Tunnel(Arc<Tunnel>),
     /// Why the kubeconfig cannot be used.
     Unusable(String),
 }
@@ -164,6 +167,10 @@ impl Client {
         let transport = context
             .map_or_else(Transport::Unusable, |context| Transport::Remote(Arc::new(Remote::new(context))));
         Client { transport, local_reads: None }
+    }
+
+    pub fn tunnel(tunnel: Tunnel) -> Client {
+        Client { transport: Transport::Tunnel(Arc::new(tunnel)), local_reads: None }
     }
 
     /// The agent's socket, unless the client uses a kubeconfig.
@@ -223,6 +230,7 @@ impl Client {
         let response = match &self.transport {
             Transport::Socket(path) => send_to_socket(path, request).await?,
             Transport::Remote(remote) => Box::pin(remote.send(request)).await?,
+            Transport::Tunnel(tunnel) => Box::pin(tunnel.send(request)).await?,
             Transport::Unusable(reason) => return Err(ClientError::Unreachable(reason.clone())),
         };
 

@@ -28,6 +28,7 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::client::Client;
 use crate::output::Format;
+pub use cluster::document::fuzzing as cluster_file_fuzzing;
 pub use docker::run::NOTHING_RAN;
 pub use docker::stack::upload::fuzzing;
 pub use error::CommandError;
@@ -71,7 +72,7 @@ enum Command {
     /// Manage join tokens.
     #[command(subcommand)]
     Token(cluster::Token),
-    /// Manage the cluster: status, voters, encryption and recovery.
+    /// Install and manage the cluster: status, settings and recovery.
     #[command(subcommand)]
     Cluster(cluster::Cluster),
     /// Rehearse node failures on this cluster.

@@ -17,10 +17,10 @@ use std::process::ExitCode;
 
 pub use commands::CommandError;
 pub use commands::durations::lifetime as parse_lifetime;
-#[doc(hidden)]
-pub use commands::fuzzing;
 pub use commands::help::{GROUPS, command as definition};
 use commands::parser::{self, ParseError};
+#[doc(hidden)]
+pub use commands::{cluster_file_fuzzing, fuzzing};
 pub use output::warn;
 
 /// The exit code for an invalid command line, as in clap.

@@ -14,6 +14,7 @@ pub fn all() -> Vec<Target> {
         agent_storage::fuzzing::TARGETS,
         agent_server::fuzzing::TARGETS,
         commands::fuzzing::TARGETS,
+        commands::cluster_file_fuzzing::TARGETS,
         images::fuzzing::TARGETS,
         ingress::fuzzing::TARGETS,
         runtime::fuzzing::TARGETS,

@@ -178,6 +178,7 @@ fuzz_tests! {
     image_layers_survive_mutation: "image-layer",
     registry_logins_survive_mutation: "registry-login",
     dockerfiles_survive_mutation: "dockerfile",
+    cluster_files_survive_mutation: "cluster-file",
     compose_files_survive_mutation: "compose-file",
     compose_variables_survive_mutation: "compose-variables",
     http_framing_survives_mutation: "http-framing",

@@ -69,7 +69,7 @@ impl AddressPool {
     }
 }
 
-async fn add(
+pub(super) async fn add(
     client: &Client,
     addresses: &[String],
     name: Option<String>,

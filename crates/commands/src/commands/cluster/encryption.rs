@@ -41,7 +41,7 @@ pub enum Encryption {
 pub struct Waiting {
     /// How long to wait for all nodes, such as 30s or 5m; 0 does not wait. The change continues afterwards.
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = seconds)]
-    timeout: u64,
+    pub(super) timeout: u64,
 }
 
 impl Encryption {

@@ -14,7 +14,7 @@ use crate::client::{Client, kubeconfig};
 use crate::commands::{CommandError, durations};
 use crate::output;
 
-const CA_DATA_FIELD: &str = "certificate-authority-data";
+pub(super) const CA_DATA_FIELD: &str = "certificate-authority-data";
 
 #[derive(Debug, Args)]
 pub struct Kubeconfig {
@@ -125,7 +125,7 @@ impl Kubeconfig {
 }
 
 /// A user's entries get their own names, so that merging them keeps the administrator's.
-fn with_names(mut config: Value, name: &str, user: Option<&str>) -> Value {
+pub(super) fn with_names(mut config: Value, name: &str, user: Option<&str>) -> Value {
     let (context, user) = match user {
         Some(user) => (format!("{user}@{name}"), format!("{user}@{name}")),
         None => (name.into(), format!("{name}-admin")),
@@ -158,7 +158,7 @@ pub(super) fn read(text: &str) -> Result<Value, String> {
 }
 
 /// New entries replace those of the same name, if they belong to the same cluster.
-fn merge(old_config: Value, new_config: Value) -> Result<Value, String> {
+pub(super) fn merge(old_config: Value, new_config: Value) -> Result<Value, String> {
     let Value::Object(mut fields) = old_config else { return Ok(new_config) };
     let new_cluster = &new_config["clusters"][0];
     let mut clusters = fields.get("clusters").and_then(Value::as_array).into_iter().flatten();
@@ -204,7 +204,10 @@ pub(super) fn write(path: &Path, text: &str) -> std::io::Result<()> {
     // Created with owner-only permissions.
     let file = tempfile::NamedTempFile::new_in(directory)?;
     std::fs::write(file.path(), text)?;
-    chown(file.path(), Some(owner.uid()), Some(owner.gid()))?;
+    // Only root can give a file away. Others keep it, as in /tmp.
+    if nix::unistd::geteuid().is_root() {
+        chown(file.path(), Some(owner.uid()), Some(owner.gid()))?;
+    }
     file.as_file().sync_all()?;
     file.persist(&path)?;
 

@@ -15,7 +15,7 @@ use crate::client::{Client, ClientError};
 use crate::commands::{CommandError, Output, durations};
 use crate::output::{self, Format};
 
-const DEFAULT_HEARTBEAT_SECONDS: u64 = 60;
+pub(super) const DEFAULT_HEARTBEAT_SECONDS: u64 = 60;
 
 #[derive(Debug, Subcommand)]
 pub enum Notifications {

@@ -1,10 +1,10 @@
 //! Selects the node for `skein run`.
 
-use api::skein_v1::Endpoint;
+use api::skein_v1::copies::ImageHealth;
+use api::skein_v1::{ClusterStatus, Endpoint};
 use serde_json::Value;
 
 use crate::client::Client;
-use crate::commands::cluster::ClusterStatus;
 use crate::commands::kubernetes::resources;
 use crate::commands::{CommandError, if_allowed};
 
@@ -16,7 +16,10 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 pub async fn select_node(client: &Client, requested: Option<&str>) -> Result<Option<String>, CommandError> {
     let name = match requested {
         None if client.is_remote() => return Ok(None),
-        None => return Ok(Some(client.fetch::<ClusterStatus>(&Endpoint::ClusterStatus.path()).await?.node)),
+        None => {
+            let status: ClusterStatus<ImageHealth> = client.fetch(&Endpoint::ClusterStatus.path()).await?;
+            return Ok(Some(status.node));
+        }
         Some("any") => return Ok(None),
         Some(name) => name,
     };

@@ -1,0 +1,152 @@
+//! Reaches an agent's socket through the standard streams of a program, such as `ssh NODE skein cluster dial-stdio`.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, Read, Seek};
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use hyper::body::Incoming;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::UnixStream;
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::sync::Mutex;
+
+use super::{Body, ClientError, connection_error, spawn};
+
+/// The line that ends a program's preamble. A login script may print anything before it.
+const READY: &str = "skein: ready";
+const MAX_PREAMBLE_BYTES: u64 = 1 << 20;
+const MAX_ERROR_LINES: usize = 20;
+/// Ends the wait for an agent that hangs. Joining and opening a backup repository may take minutes.
+const RESPONSE_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// A running program, which is killed on drop.
+pub struct Program {
+    child: Child,
+    output: BufReader<ChildStdout>,
+    /// A pipe would block the program once it is full.
+    errors: File,
+}
+
+impl Program {
+    pub fn start(name: &str, arguments: &[OsString]) -> io::Result<(Program, ChildStdin)> {
+        let errors = tempfile::tempfile()?;
+        let mut command = Command::new(name);
+        command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(errors.try_clone()?);
+
+        let explain = |error| io::Error::other(format!("cannot run '{name}': {error}; install it"));
+        let mut child = command.kill_on_drop(true).spawn().map_err(explain)?;
+        let input = child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        let output = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+
+        Ok((Program { child, output: BufReader::new(output), errors }, input))
+    }
+
+    /// The lines before `skein: ready`. If the program exits instead, the error is the end of its standard error.
+    pub async fn preamble(&mut self) -> io::Result<Vec<String>> {
+        let mut lines = Vec::new();
+        let mut output = (&mut self.output).take(MAX_PREAMBLE_BYTES).split(b'\n');
+        while let Some(line) = output.next_segment().await? {
+            if line.ends_with(READY.as_bytes()) {
+                return Ok(lines);
+            }
+            lines.push(String::from_utf8_lossy(&line).into_owned());
+        }
+
+        // Its last message may follow the end of its output.
+        let _ = tokio::time::timeout(Duration::from_secs(5), self.child.wait()).await;
+        Err(io::Error::other(self.last_errors()?))
+    }
+
+    fn last_errors(&mut self) -> io::Result<String> {
+        let mut bytes = Vec::new();
+        self.errors.rewind()?;
+        self.errors.read_to_end(&mut bytes)?;
+
+        let text = String::from_utf8_lossy(&bytes);
+        let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+        if lines.is_empty() {
+            return Ok("the connection was closed".into());
+        }
+
+        Ok(lines[lines.len().saturating_sub(MAX_ERROR_LINES)..].join("\n    "))
+    }
+
+    pub fn is_running(&mut self) -> bool {
+        matches!(self.child.try_wait(), Ok(None))
+    }
+}
+
+/// Carries one request at a time, and starts its program again if the connection has ended.
+#[derive(Debug)]
+pub struct Tunnel {
+    program: &'static str,
+    arguments: Vec<OsString>,
+    connection: Mutex<Option<SendRequest<Body>>>,
+}
+
+impl Tunnel {
+    pub fn new(program: &'static str, arguments: Vec<OsString>) -> Tunnel {
+        Tunnel { program, arguments, connection: Mutex::new(None) }
+    }
+
+    pub async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, ClientError> {
+        let mut connection = self.connection.lock().await;
+        let mut sender = if let Some(mut sender) = connection.take()
+            && sender.ready().await.is_ok()
+        {
+            sender
+        } else {
+            self.connect().await?
+        };
+
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, sender.send_request(request)).await;
+        let response = response.map_err(|_| ClientError::Broken("it does not respond".into()))?;
+        *connection = Some(sender);
+
+        response.map_err(connection_error)
+    }
+
+    async fn connect(&self) -> Result<SendRequest<Body>, ClientError> {
+        let unreachable = |error: io::Error| ClientError::Unreachable(error.to_string());
+        let (mut program, input) = Program::start(self.program, &self.arguments).map_err(unreachable)?;
+        program.preamble().await.map_err(unreachable)?;
+
+        let Program { child, output, .. } = program;
+        let stream = TokioIo::new(tokio::io::join(output, input));
+        let (sender, connection) = http1::handshake(stream).await.map_err(connection_error)?;
+        spawn(async move {
+            let _ = connection.await;
+            drop(child);
+        });
+
+        Ok(sender)
+    }
+}
+
+/// The other end: relays between this process's standard streams and a socket, until either closes.
+pub async fn serve(socket: &Path) -> Result<(), ClientError> {
+    let connection = UnixStream::connect(socket).await;
+    let mut stream = connection.map_err(|cause| ClientError::NoAgent { path: socket.into(), cause })?;
+
+    relay(&mut stream).await.map_err(|error| ClientError::Broken(error.to_string()))
+}
+
+async fn relay(stream: &mut UnixStream) -> io::Result<()> {
+    let (mut responses, mut requests) = stream.split();
+    let mut input = tokio::io::stdin();
+    let mut output = tokio::io::stdout();
+
+    output.write_all(format!("{READY}\n").as_bytes()).await?;
+    output.flush().await?;
+
+    tokio::select! {
+        result = tokio::io::copy(&mut input, &mut requests) => result.map(drop),
+        result = tokio::io::copy(&mut responses, &mut output) => result.map(drop),
+    }
+}

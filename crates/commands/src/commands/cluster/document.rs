@@ -1,0 +1,336 @@
+//! `skein cluster export`, `diff` and `apply`: a cluster's machines, address pools and settings in one file.
+//!
+//! [`machines`] and [`changes`] decide. Both plans are complete before the first change.
+
+mod changes;
+mod fields;
+mod file;
+pub mod fuzzing;
+mod install;
+mod live;
+mod local_files;
+mod machines;
+mod model;
+mod packages;
+mod secrets;
+mod settings;
+mod ssh;
+mod survey;
+mod values;
+
+use std::io::IsTerminal;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use api::skein_v1::{Endpoint, MemberState, MemberStatus};
+use clap::Args;
+
+use super::ClusterStatus;
+use crate::client::Client;
+use crate::commands::CommandError;
+use crate::output;
+use changes::Change;
+use fields::{Field, Problem};
+use file::ClusterFile;
+use install::Installation;
+use local_files::Kubeconfig;
+use machines::Step;
+use model::Document;
+use survey::Survey;
+
+/// The exit codes of `skein diff`.
+const EXIT_DIFFERENT: u8 = 1;
+const EXIT_FAILED: u8 = 2;
+
+const EXPORT_HEADING: &str = "\
+# Secrets are omitted, so an apply keeps them. For a new cluster, delete 'id', and add
+# 'credentials' to the backups and a 'webhook' to each receiver and the heartbeat.
+";
+
+#[derive(Debug, Args)]
+pub struct Export {
+    /// Print the JSON Schema of cluster files instead, for editors. This needs no cluster.
+    #[arg(long)]
+    schema: bool,
+}
+
+impl Export {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        if self.schema {
+            output::raw(&output::json(&model::schema()));
+            return Ok(());
+        }
+
+        let mut document = live::export(client).await?;
+        document.name = cluster_name(client).and_then(|name| values::Name::read(&name.into()).ok());
+
+        output::raw(&format!("{EXPORT_HEADING}{}", file::to_yaml(&document)));
+        Ok(())
+    }
+}
+
+/// The cluster's name in the kubeconfig. A user's context is named `USER@NAME`.
+fn cluster_name(client: &Client) -> Option<&str> {
+    client.context()?.name.rsplit('@').next()
+}
+
+// The file, and the way to its cluster.
+#[derive(Debug, Args)]
+struct Source {
+    /// The cluster file; '-' reads it from standard input.
+    #[arg(short = 'f', long = "filename", value_name = "FILE")]
+    file: PathBuf,
+    /// Configuration file for ssh [default: that of ssh, ~/.ssh/config].
+    #[arg(long, value_name = "FILE")]
+    ssh_config: Option<PathBuf>,
+    /// Let this machine join although its node was removed (repeatable). It must have been reset.
+    #[arg(long, value_name = "NAME")]
+    rejoin: Vec<String>,
+    /// Connect like other commands, not over SSH. All listed machines must be nodes already.
+    #[arg(long, conflicts_with_all = ["ssh_config", "rejoin"])]
+    no_ssh: bool,
+    /// The kubeconfig that has the cluster, or receives it [default: KUBECONFIG or ~/.kube/config].
+    #[arg(id = "kubeconfig_file", long = "kubeconfig", global = true, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// Without SSH, connect with this context of the kubeconfig [default: its current context].
+    #[arg(id = "kubeconfig_context", long = "context", global = true, value_name = "NAME")]
+    context: Option<String>,
+}
+
+impl Source {
+    /// Whether the file needs SSH. If not, `client` has been checked to lead to its cluster.
+    async fn needs_ssh(
+        &self,
+        file: &ClusterFile,
+        client: &Client,
+        installs: bool,
+    ) -> Result<bool, CommandError> {
+        let document = &file.document;
+        let has_ssh_flag = installs || self.ssh_config.is_some() || !self.rejoin.is_empty();
+
+        if self.no_ssh || document.machines().is_empty() {
+            if has_ssh_flag {
+                let message = "--package, --recovery-key, --rejoin and --ssh-config need a list of machines";
+                return Err(file.error(Problem::at("machines", message)));
+            }
+            return self.check_target(file, client).await.map(|()| false);
+        }
+
+        // Without an ID, another cluster may have nodes of the same names.
+        Ok(has_ssh_flag || document.id.is_none() || self.check_target(file, client).await.is_err())
+    }
+
+    async fn check_target(&self, file: &ClusterFile, client: &Client) -> Result<(), CommandError> {
+        let status = client.fetch(&Endpoint::ClusterStatus.path()).await?;
+        let implicit_name = if self.context.is_none() { cluster_name(client) } else { None };
+
+        check_cluster(&file.document, &status, implicit_name).map_err(|problem| file.error(problem))
+    }
+
+    async fn survey<'a>(&self, document: &'a Document, takes_lock: bool) -> Result<Survey<'a>, CommandError> {
+        let is_listed = |name: &String| document.machines().iter().any(|machine| machine.name.0 == *name);
+        if let Some(name) = self.rejoin.iter().find(|name| !is_listed(name)) {
+            return Err(CommandError::InvalidValue(format!(
+                "--rejoin {name}: the file lists no such machine"
+            )));
+        }
+        if self.context.as_ref().is_some_and(|context| context != document.context_name()) {
+            let message = "over SSH, the file's 'name' is the context: omit --context, or add --no-ssh";
+            return Err(CommandError::InvalidValue(message.into()));
+        }
+
+        let kubeconfig = Kubeconfig::find(self.kubeconfig.as_deref(), document.context_name())?;
+        let may_prompt = std::io::stderr().is_terminal();
+        let options = ssh::Options { config: self.ssh_config.as_deref(), may_prompt, takes_lock };
+
+        Ok(Survey::take(document, kubeconfig, options).await)
+    }
+}
+
+/// Checks that a document is meant for a cluster, and needs no new node.
+fn check_cluster(document: &Document, status: &ClusterStatus, context: Option<&str>) -> Result<(), Problem> {
+    let mismatch = |key: &str, actual: &str| {
+        Problem::at(
+            key,
+            format!("this command is connected to cluster {actual}: select another with --context"),
+        )
+    };
+    match (&document.id, &document.name, context) {
+        (Some(id), ..) if id.0 != status.cluster => return Err(mismatch("id", &status.cluster)),
+        (None, Some(name), Some(context)) if name.0 != context => return Err(mismatch("name", context)),
+        _ => {}
+    }
+
+    // An interrupted join leaves a member whose agent has never reported.
+    let has_joined = |member: &&MemberStatus| member.versions.is_some() || member.state == MemberState::Alive;
+    for (index, machine) in document.machines().iter().enumerate() {
+        if status.members.iter().filter(has_joined).all(|member| member.name != machine.name.0) {
+            let message = format!("{} is not a node of this cluster: omit --no-ssh to add it", machine.name);
+            return Err(Problem::new(message).under(index).under("machines"));
+        }
+    }
+
+    Ok(())
+}
+
+#[derive(Debug, Args)]
+pub struct Diff {
+    #[command(flatten)]
+    source: Source,
+}
+
+impl Diff {
+    pub async fn run(self, client: &Client) -> ExitCode {
+        match self.differences(client).await {
+            Ok(text) if text.is_empty() => ExitCode::SUCCESS,
+            Ok(text) => {
+                output::print(&text);
+                EXIT_DIFFERENT.into()
+            }
+            Err(error) => {
+                output::error(&error);
+                EXIT_FAILED.into()
+            }
+        }
+    }
+
+    async fn differences(&self, client: &Client) -> Result<String, CommandError> {
+        let file = ClusterFile::load(&self.source.file)?;
+        if !self.source.needs_ssh(&file, client, false).await? {
+            return preview(&file, Some(client)).await;
+        }
+
+        let survey = self.source.survey(&file.document, false).await?;
+        let plan = survey.plan(None, &self.source.rejoin)?;
+
+        let mut text = String::new();
+        for (machine, step) in file.document.machines().iter().zip(&plan.steps) {
+            let action = match step {
+                Step::Init(_) => "creates",
+                Step::Join(_) => "joins",
+                Step::Keep | Step::Skip => continue,
+            };
+
+            let entry = format!("# {action} the cluster\n{}", output::yaml(&machine.write()));
+            text += &changes::diff(&format!("machine/{}", machine.name), "", &entry);
+        }
+        if !plan.unfinished.is_empty() {
+            text += &changes::diff("recovery-key", "", "# replaced, because an apply was interrupted\n");
+        }
+
+        text += &preview(&file, survey.cluster_client(&plan)?.as_ref()).await?;
+        Ok(text)
+    }
+}
+
+async fn preview(file: &ClusterFile, client: Option<&Client>) -> Result<String, CommandError> {
+    let changes = settings::plan(file, client).await?;
+    for Change { title, lockout, .. } in &changes {
+        if let Some(victims) = lockout {
+            output::warn(&format!("{title} may lock out {victims}, so it needs --allow-lockout"));
+        }
+    }
+
+    Ok(changes.iter().map(Change::diff).collect())
+}
+
+#[derive(Debug, Args)]
+pub struct Apply {
+    #[command(flatten)]
+    source: Source,
+    /// The .deb, .rpm or tarball for new machines; several if their systems differ. Nodes are not upgraded.
+    #[arg(long = "package", value_name = "FILE", num_args = 1.., conflicts_with = "no_ssh")]
+    packages: Vec<PathBuf>,
+    /// Save a new cluster's recovery key in this file [default: skein-ID.recovery-key beside the kubeconfig].
+    #[arg(long, value_name = "FILE", conflicts_with = "no_ssh")]
+    recovery_key: Option<PathBuf>,
+    /// Allow changing or removing the API address, a TLS name or a sign-in provider, which clients may depend on.
+    #[arg(long)]
+    allow_lockout: bool,
+}
+
+impl Apply {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let file = ClusterFile::load(&self.source.file)?;
+        let installs = !self.packages.is_empty() || self.recovery_key.is_some();
+        if self.source.needs_ssh(&file, client, installs).await? {
+            return self.run_over_ssh(&file).await;
+        }
+
+        let changes = self.plan_settings(&file, Some(client)).await?;
+        if changes.is_empty() {
+            println!("No changes.");
+        }
+
+        settings::apply(client, changes).await.map_err(with_resumption_advice)
+    }
+
+    async fn run_over_ssh(&self, file: &ClusterFile) -> Result<(), CommandError> {
+        let packages = packages::load_all(&self.packages)?;
+        let survey = self.source.survey(&file.document, true).await?;
+        let plan = survey.plan(Some(&packages), &self.source.rejoin)?;
+        let changes = self.plan_settings(file, survey.cluster_client(&plan)?.as_ref()).await?;
+
+        if !packages.is_empty() && plan.steps.contains(&Step::Keep) {
+            eprintln!("Existing nodes keep their release: change it with 'skein upgrade'.");
+        }
+
+        let recovery_key = self.recovery_key.as_deref();
+        let installation =
+            Installation { file, survey: &survey, plan: &plan, packages: &packages, recovery_key };
+        if installation.is_complete() && changes.is_empty() {
+            println!("No changes.");
+            return Ok(());
+        }
+
+        installation.check_local_files()?;
+        installation.run(changes).await.map_err(with_resumption_advice)
+    }
+
+    async fn plan_settings(
+        &self,
+        file: &ClusterFile,
+        client: Option<&Client>,
+    ) -> Result<Vec<Change>, CommandError> {
+        let changes = settings::plan(file, client).await?;
+        if !self.allow_lockout {
+            settings::refuse_lockout(file, &changes)?;
+        }
+
+        Ok(changes)
+    }
+}
+
+fn with_resumption_advice(error: CommandError) -> CommandError {
+    CommandError::Failed(format!("{error}\nThe completed steps remain. Run the command again to continue"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_ssh_a_file_must_match_the_cluster_and_its_nodes() {
+        let dead = |name: &str, versions| MemberStatus {
+            name: name.into(),
+            versions,
+            state: MemberState::Dead,
+            ..MemberStatus::default()
+        };
+        let members = vec![dead("down", Some((3, 7))), dead("half-joined", None)];
+        let status = ClusterStatus { cluster: "one".into(), members, ..ClusterStatus::default() };
+
+        for (body, is_accepted) in [
+            ("id: one\nname: production", true),
+            ("id: two", false),
+            ("name: staging", true),
+            ("name: production", false),
+            ("machines: [{name: down}]", true),
+            ("machines: [{name: half-joined}]", false),
+            ("machines: [{name: new}]", false),
+        ] {
+            let document = file::parse(&format!("apiVersion: skein.dev/v1\nkind: Cluster\n{body}")).unwrap();
+            assert_eq!(check_cluster(&document, &status, Some("staging")).is_ok(), is_accepted, "{body}");
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Plans the changes of a file's settings against a running cluster, and sends them.
+
+use api::balancer::Mode;
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::changes::{self, Change, Operation};
+use super::fields::{Field, Problem};
+use super::file::ClusterFile;
+use super::live::Live;
+use super::model::Pool;
+use crate::client::Client;
+use crate::commands::CommandError;
+use crate::commands::cluster::address_pool;
+use crate::commands::cluster::encryption::{Encryption, Waiting};
+use crate::commands::kubernetes::resources;
+use crate::output;
+
+const ENCRYPTION_WAIT: Waiting = Waiting { timeout: 120 };
+
+/// Without a client, the plan is for a new cluster, and serves only as a check and a preview.
+pub async fn plan(file: &ClusterFile, client: Option<&Client>) -> Result<Vec<Change>, CommandError> {
+    let mut live = Live::NONE;
+    if let Some(client) = client {
+        live = Live::read(client, &file.document).await?;
+        live.compare_secrets(client, &file.secrets).await?;
+    }
+
+    for note in changes::notes(&file.document, &live.document) {
+        output::warn(&note);
+    }
+
+    changes::plan(&file.document, &file.secrets, &live).map_err(|problem| file.error(problem))
+}
+
+pub fn refuse_lockout(file: &ClusterFile, changes: &[Change]) -> Result<(), CommandError> {
+    for Change { title, lockout, .. } in changes {
+        if let Some(victims) = lockout {
+            let message = format!("this may lock out {victims}, so nothing was changed: add --allow-lockout");
+            return Err(file.error(Problem::at(title, message).under("settings")));
+        }
+    }
+
+    Ok(())
+}
+
+/// Stops at the first failure.
+pub async fn apply(client: &Client, changes: Vec<Change>) -> Result<(), CommandError> {
+    for Change { title, operation, .. } in changes {
+        let result = perform(client, &title, operation).await;
+        result.map_err(|error| CommandError::Failed(format!("{title}: {error}")))?;
+    }
+
+    Ok(())
+}
+
+async fn perform(client: &Client, title: &str, operation: Operation) -> Result<(), CommandError> {
+    match operation {
+        Operation::Request { method, path, body } => {
+            let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
+            let response = client.request_json(method, &path, "application/json", body).await?;
+
+            for warning in
+                response.value["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str)
+            {
+                output::warn(warning);
+            }
+        }
+        Operation::CreatePool(Pool { name, addresses, routed }) => {
+            let addresses: Vec<String> = addresses.into_iter().map(|range| range.0).collect();
+            let mode = if routed == Some(true) { Mode::Routed } else { Mode::Arp };
+            return address_pool::add(client, &addresses, Some(name.0), mode).await;
+        }
+        Operation::UpdatePool(Pool { name, addresses, routed }) => {
+            let mode = (routed == Some(true)).then_some(Mode::Routed.as_str());
+            let patch = json!({"spec": {"addresses": addresses.write(), "mode": mode}}).to_string();
+
+            let path =
+                resources::path(resources::kind("addresspools")?, "", &name.0) + "?fieldValidation=Strict";
+            client
+                .request_json(Method::PATCH, &path, "application/merge-patch+json", patch.into_bytes())
+                .await?;
+        }
+        Operation::SetEncryption(setting) if setting.enabled => {
+            let port = setting.port.map(|port| port.0);
+            Encryption::On { port, waiting: ENCRYPTION_WAIT }.run(client).await?;
+        }
+        Operation::SetEncryption(_) => Encryption::Off(ENCRYPTION_WAIT).run(client).await?,
+    }
+
+    println!("{title} configured");
+    Ok(())
+}

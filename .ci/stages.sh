@@ -55,7 +55,7 @@ upgrade_stage d64dd23 10 "0.3.0"
 
 test_stage postgres 10 "" "PostgreSQL loses no commit under faults, and its backups restore" 'test(/^workloads::postgres::/)'
 test_stage nginx 5 "" "nginx under load, through a rollout, a liveness kill and drains" 'test(/^workloads::termination::nginx::/)'
-test_stage programs 15 setup-programs "Third-party programs, such as Helm, Traefik, BIND and Prometheus" 'test(/^programs::/)'
+test_stage programs 15 setup-programs "Third-party programs, such as Helm, Traefik, BIND and Prometheus" 'test(/^(programs|operations::cluster_file)::/)'
 test_stage sabotage 3 "" "The chaos checkers fail when they are sabotaged" 'test(sabotage_fails)'
 # Keep this below the others of its kind.
 test_stage waits 20 "" "All other slow tests, such as key rotation under faults and 257 nodes" "$unselected_tests"
@@ -89,7 +89,7 @@ stage vm-cluster 20 package "The README's example, devices, memory, drills, shut
 stage vm-nfs 10 package "NFS volumes, with an outage of the server" 'make vm ARGS=nfs'
 stage vm-encryption 15 package "WireGuard between nodes, with packet captures" 'make vm ARGS=encryption'
 stage vm-debian13 5 package "Debian 13 with NetworkManager and systemd-resolved" 'make vm ARGS=debian13'
-stage vm-selinux 15 package "Debian 13 with SELinux enforcing and firewalld, and saved rules at boot" 'make vm ARGS=selinux'
+stage vm-selinux 20 package "Debian 13 with SELinux enforcing and firewalld, and saved rules at boot" 'make vm ARGS=selinux'
 stage vm-arm64 40 package "A cross build, and a cluster of amd64 and arm64" 'make vm ARGS=arm64'
 stage vm-hosts 20 package "No systemd, AppArmor, a second disk, Docker and crun" 'make vm ARGS="minimal host volumes docker kubelet"'
 
@@ -106,6 +106,7 @@ stage vm-replicated-backups 45 package "Backups of PostgreSQL under load, and re
     'make vm-replicated ARGS="restores backups --system minimal-13"'
 stage vm-replicated-stack 10 package "Replicated volumes: a stack" 'make vm-replicated ARGS="stack --system debian-12"'
 stage vm-replicated-systemd 10 package "Replicated volumes: upgrade and shutdown" 'make vm-replicated ARGS=systemd'
+stage vm-reboots 20 package "Installation over SSH, then reboots in turn under a web service and PostgreSQL" 'make vm-replicated ARGS=reboots'
 stage vm-replicated-rest 20 package "Replicated volumes: scale, speed and lifecycle" 'make vm-replicated ARGS="many large speed lifecycle"'
 
 stage vm-cgroup2 25 package "The demo and some cluster tests on cgroup v2" 'make vm ARGS=cgroup2'

@@ -23,8 +23,10 @@ import evidence
 import faults
 import flushes
 import health
+import installation
 import lifecycle
 import maintenance
+import reboots
 import restores
 import scale
 import sharing
@@ -60,6 +62,9 @@ SECTIONS = [
 SYSTEMS = ["minimal", "minimal-13", "minimal-unstable", "debian-12"]
 # It needs other machines, and so runs alone.
 SYSTEMD_SECTION = "systemd"
+# It starts with bare machines and the package of `make package`, and so runs alone too.
+REBOOTS_SECTION = "reboots"
+SEPARATE_SECTIONS = [[SYSTEMD_SECTION], [REBOOTS_SECTION]]
 # The cluster starts with the previous release for it.
 UPGRADE_SECTION = "upgrade"
 # Set for the process that runs in the testbed's network.
@@ -69,7 +74,10 @@ DIE_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"]
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
-    sections_help = f"any of {', '.join(SECTIONS)} (default: all of these), or {SYSTEMD_SECTION} alone; {UPGRADE_SECTION} may come first"
+    sections_help = (
+        f"any of {', '.join(SECTIONS)} (default: all of these), or {SYSTEMD_SECTION} or {REBOOTS_SECTION} alone; "
+        f"{UPGRADE_SECTION} may come first"
+    )
     parser.add_argument("sections", nargs="*", metavar="SECTION", help=sections_help)
     parser.add_argument("--seed", type=int, default=secrets.randbelow(1 << 30), help="repeats the faults, but not their timing")
     parser.add_argument("--faults", type=int, default=50, metavar="COUNT", help="the number of faults (default: 50)")
@@ -92,8 +100,10 @@ def parse_arguments() -> argparse.Namespace:
     if arguments.upgrades and arguments.reuse:
         parser.error(f"{UPGRADE_SECTION} needs a new cluster: omit --reuse")
     for section in arguments.sections[1:] if arguments.upgrades else arguments.sections:
-        if section not in SECTIONS and arguments.sections != [SYSTEMD_SECTION]:
+        if section not in SECTIONS and arguments.sections not in SEPARATE_SECTIONS:
             parser.error(f"invalid section '{section}': choose {sections_help}")
+    if REBOOTS_SECTION in arguments.sections and not installation.find_package():
+        parser.error(f"{REBOOTS_SECTION} needs a package: run 'make package'")
     if arguments.backups < 1:
         parser.error("--backups must be at least 1")
     if arguments.faults < 1:
@@ -153,10 +163,13 @@ def run_sections(machines: Machines, arguments: argparse.Namespace) -> None:
         "backups": lambda machines: backups.run(machines, arguments.backups),
         "lifecycle": lifecycle.run,
         SYSTEMD_SECTION: systemd.run,
+        REBOOTS_SECTION: reboots.run,
         UPGRADE_SECTION: lambda machines: upgrade.run(machines, SKEIN),
     }
     if arguments.reuse:
         reset(machines)
+    elif REBOOTS_SECTION in arguments.sections:
+        installation.run(machines, SKEIN, arguments.timeout_factor)
 
     machines.shell(machines.nodes[0], f"skein cluster timeout-factor {arguments.timeout_factor}")
 
@@ -210,8 +223,9 @@ def run_outside(arguments: argparse.Namespace) -> int:
     with contextlib.nullcontext() if is_kept else removed_afterwards(arguments.directory):
         if not arguments.reuse:
             testbed("down")
-            system = "debian-12" if SYSTEMD_SECTION in arguments.sections else arguments.system
-            if testbed("up", "--driver", "qemu", "--system", system, "--nodes", "3", binary=first_binary) != 0:
+            system = "debian-12" if arguments.sections in SEPARATE_SECTIONS else arguments.system
+            bare = ["--bare"] if REBOOTS_SECTION in arguments.sections else []
+            if testbed("up", "--driver", "qemu", "--system", system, "--nodes", "3", *bare, binary=first_binary) != 0:
                 return 2
             (arguments.directory / "installed").write_text(binary_version())
 

@@ -21,7 +21,9 @@ const SEARCH: Hint = Instead("search on the website of the registry, then run 's
 const INIT: Hint = Instead("'skein init' creates a cluster with this machine as its first node");
 const JOIN: Hint = Instead("'skein token create' prints the command that joins another node");
 const LEAVE: Hint = Instead("to remove a node, run 'skein node drain NAME', then 'skein node rm NAME'");
-const REBOOT: Hint = Instead("'skein node reboot NAME' drains and reboots a machine, and 'systemctl restart skein' restarts only its agent");
+const REBOOT: Hint = Instead(
+    "'skein node reboot NAME' drains and reboots a machine, and 'systemctl restart skein' restarts only its agent",
+);
 const NODES: Hint = Instead("'skein node ls' lists the nodes");
 const STATUS: Hint = Instead("'skein cluster status' shows the cluster and its nodes");
 const SNAPSHOT: Hint = Instead("'skein snapshot save FILE' saves the cluster state to a file");

@@ -90,7 +90,7 @@ class Client:
 
 
 def deploy(machines: Machines, flags: str, summary: str) -> None:
-    command = f"cd {FOLDER}; skein stack deploy {flags} --wait --wait-timeout 600 mq 2>&1"
+    command = f"cd {FOLDER}; skein stack deploy {flags} --wait --wait-timeout {int(600 * SLOWDOWN)} mq 2>&1"
     output = machines.shell(machines.nodes[0], command, seconds=LONG_TIMEOUT)
     check(f"Services that survive the loss of a node: {summary}." in output, f"the deploy printed:\n{output}")
 

@@ -26,7 +26,6 @@ const GROUP_ORDER: &[&str] = &[
     "coordination.k8s.io",
     "node.k8s.io",
     "discovery.k8s.io",
-    "resource.k8s.io",
     "flowcontrol.apiserver.k8s.io",
 ];
 

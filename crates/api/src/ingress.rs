@@ -2,7 +2,6 @@
 //! and the proxy. The proxy interprets the annotations.
 
 pub mod access;
-pub mod loans;
 pub mod proxies;
 
 use crate::errors::Cause;
@@ -144,14 +143,13 @@ pub fn warnings(ingress: &Object) -> Vec<String> {
         .collect()
 }
 
-/// The host names of an Ingress's rules, without those that it borrows.
+/// The host names of an Ingress's rules.
 pub fn hosts(ingress: &Object) -> impl Iterator<Item = &str> {
-    let borrowed = loans::borrowed_hosts(ingress);
     ingress
         .list("/spec/rules")
         .iter()
         .filter_map(|rule| rule["host"].as_str())
-        .filter(move |host| !host.is_empty() && !borrowed.contains(host))
+        .filter(|host| !host.is_empty())
 }
 
 /// The warning for an Ingress or a route whose host is also used by `other`, in another namespace.

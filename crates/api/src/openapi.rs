@@ -4,7 +4,6 @@
 //! programs that compute their own differences read.
 
 mod custom;
-pub mod descriptions;
 mod protobuf;
 mod types;
 pub mod v2;

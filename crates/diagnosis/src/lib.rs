@@ -39,7 +39,6 @@ mod reader;
 mod rules;
 mod services;
 mod source;
-mod stack_mounts;
 mod summary;
 #[cfg(test)]
 mod tests;

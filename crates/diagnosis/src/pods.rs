@@ -2,7 +2,6 @@
 
 mod configuration;
 mod containers;
-mod other_schedulers;
 mod scheduling;
 
 use std::collections::BTreeMap;

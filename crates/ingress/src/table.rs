@@ -9,10 +9,9 @@ use api::ingress::proxies::TrustedProxies;
 use rustls::sign::CertifiedKey;
 
 use crate::certificates;
-use crate::entrance::{Entrance, Entrances};
 use crate::forward::Pool;
 use crate::matching::RequestKey;
-use crate::routes::{BackendId, ListenerCertificates, Route, Routes};
+use crate::routes::{BackendId, Route, Routes};
 use crate::target::HostKeys;
 use crate::upstream::{Endpoint, EndpointKey, Endpoints};
 
@@ -38,7 +37,6 @@ pub struct Table {
     /// Groups share the connections to an endpoint, and a new group keeps them.
     endpoints: HashMap<EndpointKey, Weak<Endpoint>>,
     pub proxies: TrustedProxies,
-    pub entrances: Entrances,
 }
 
 impl Table {
@@ -64,8 +62,7 @@ impl Table {
 
         let mut pools = Vec::with_capacity(backends.len());
         for (index, Endpoints { protocol, ready, lost, reach }) in backends.into_iter().enumerate() {
-            let tls = routes.backend_tls.get(&BackendId(index));
-            let key_of = |address| EndpointKey { address, protocol, reach: reach.clone(), tls: tls.cloned() };
+            let key_of = |address| EndpointKey { address, protocol, reach: reach.clone() };
             for address in lost {
                 if let Some(endpoint) = self.endpoints.get(&key_of(address)).and_then(Weak::upgrade) {
                     endpoint.is_lost.store(true, Relaxed);
@@ -173,14 +170,9 @@ impl HostGroups<'_> {
             .any(|(key, group)| !key.is_empty() && group.routes.ingress_certificates.contains_key(key))
     }
 
-    /// The most specific HTTPS listener for the host, with its key.
-    pub fn tls_listener(&self, entrance: &Entrance, port: u16) -> Option<(&str, &ListenerCertificates)> {
-        self.groups().find_map(|(key, group)| Some((key, group.routes.tls_listener(key, entrance, port)?)))
-    }
-
-    pub fn certificate(&self, entrance: &Entrance, port: u16, host: &str) -> Option<Arc<CertifiedKey>> {
+    pub fn certificate(&self, port: u16, host: &str) -> Option<Arc<CertifiedKey>> {
         let certificate =
-            self.groups().find_map(|(key, group)| group.routes.certificate_for(key, entrance, port, host));
+            self.groups().find_map(|(key, group)| group.routes.certificate_for(key, port, host));
         certificate.or_else(|| certificates::FALLBACK.clone())
     }
 }

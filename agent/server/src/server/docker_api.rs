@@ -15,7 +15,6 @@ mod plugin;
 pub mod socket;
 mod streams;
 mod system;
-mod terminals;
 mod top;
 mod transfers;
 mod update;
@@ -93,7 +92,7 @@ fn removed_or_failure<T>(pruned: Pruned<T>) -> Outcome<Vec<T>> {
 /// What outlives a request.
 #[derive(Default)]
 pub struct Sessions {
-    terminals: terminals::Terminals,
+    terminals: streams::Terminals,
     execs: exec::Execs,
 }
 

@@ -63,8 +63,7 @@ fn record_as(manager: &str, kind: &Kind, old: &Object, new: &mut Object, now: Ti
     differs
 }
 
-/// The manager whose fields the next apply of `applier` treats as its own.
-pub fn rollback_manager(applier: &str) -> String {
+fn rollback_manager(applier: &str) -> String {
     let mut name = format!("{ROLLBACK}:{applier}");
     while name.len() > MAX_MANAGER_BYTES {
         name.pop();

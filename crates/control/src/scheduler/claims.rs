@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use api::replication::Record;
+use api::replication::{Record, Request};
 use api::typed::{AccessMode, PersistentVolume, PersistentVolumeClaim, Pod};
 use api::{Object, tmpfs};
 
@@ -19,7 +19,6 @@ use crate::volumes::class::Class;
 use crate::volumes::directory::{self, claim_name};
 use crate::volumes::matching;
 use crate::volumes::replicated::inventory::{self, Inventory, Preferences};
-use crate::volumes::replicated::next_primary;
 use crate::volumes::replicated::provisioning::{self, NewVolume};
 
 /// The claims of one pod.
@@ -296,6 +295,12 @@ fn replication_hint(claim: &str, record: &Record) -> String {
         "The data of persistentvolumeclaim \"{claim}\" is on node {primary}. While no other pod uses it, the pod can \
          also start with the copy on {secondary}{condition}."
     )
+}
+
+/// The node that is about to become the primary of a replicated volume.
+fn next_primary(volume: &Object) -> Option<String> {
+    let record = Record::of(volume)?;
+    matches!(record.request, Some(Request::Handover | Request::Takeover)).then_some(record.secondary.node)
 }
 
 /// The best volume for a node that no other claim of the pod has taken.

@@ -13,7 +13,6 @@ use super::devices;
 use crate::cache::{Cached, Load};
 use crate::key::ObjectKey;
 use crate::node::NodeSummary;
-use crate::nodes::readiness_taint;
 use crate::pod::PodInfo;
 use crate::volumes::directory::VOLUMES_DIR_ANNOTATION;
 
@@ -124,7 +123,6 @@ impl<'a> NodeInfo<'a> {
         Node::of(self.object)
             .spec()
             .taints()
-            .filter(|taint| !readiness_taint::is_own(*taint))
             .filter(|taint| effects.contains(&taint.effect()) && !is_tolerated(pod, *taint))
     }
 

@@ -2,7 +2,6 @@
 
 mod failover;
 mod moves;
-mod other_schedulers;
 mod provisioning;
 
 use api::Object;

@@ -17,8 +17,6 @@ pub mod provisioning;
 mod takeover;
 pub mod users;
 
-use api::Object;
-use api::replication::{Record, Request};
 use jiff::{SignedDuration, Timestamp};
 
 use super::directory;
@@ -27,7 +25,7 @@ use crate::step::{Context, Step};
 use group::Group;
 
 /// The interval between checks of a volume that waits for something that does not queue it.
-pub(super) const RECHECK_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
+const RECHECK_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
 
 /// Updates the records of a volume and of those that are mounted together with it.
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
@@ -64,14 +62,8 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     step
 }
 
-/// The node that is about to become the primary of a replicated volume.
-pub fn next_primary(volume: &Object) -> Option<String> {
-    let record = Record::of(volume)?;
-    matches!(record.request, Some(Request::Handover | Request::Takeover)).then_some(record.secondary.node)
-}
-
 /// Reconciles again at the next multiple of the interval, so that repeated calls share one timer.
-pub(super) fn check_again(cx: &Context<'_>, interval: SignedDuration, step: &mut Step) {
+fn check_again(cx: &Context<'_>, interval: SignedDuration, step: &mut Step) {
     let seconds = interval.as_secs();
     if let Ok(at) = Timestamp::from_second((cx.now.wall.as_second() / seconds + 1) * seconds) {
         step.wake_at(at);

@@ -129,14 +129,7 @@ pub(super) fn events(call: &Call) -> Outcome {
         until: call.time_parameter("until")?,
     };
 
-    let sessions = call.sessions.clone();
-    Ok(events::stream(call.server.events.read(selection), move |event| {
-        let sessions = sessions.clone();
-        async move {
-            sessions.terminals.drain_before(&event).await;
-            event
-        }
-    }))
+    Ok(events::stream(call.server.events.read(selection)))
 }
 
 /// The sizes of containers and volumes are not measured, which Docker's clients show as unknown or zero.

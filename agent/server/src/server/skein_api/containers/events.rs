@@ -147,23 +147,14 @@ pub fn handle(events: &ContainerEvents, namespace: Option<&str>, query: &Query) 
 
     let filter = Filter::parse(query.all("filter")).map_err(ApiError::BadRequest)?;
     let namespace = namespace.map(String::from);
-    let selection = Selection { namespace, filter, since: time("since")?, until: time("until")? };
-    Ok(stream(events.read(selection), std::future::ready))
+    Ok(stream(events.read(Selection { namespace, filter, since: time("since")?, until: time("until")? })))
 }
 
-/// Each event is sent once `when_due` has returned it.
-pub fn stream<F>(
-    mut reader: Reader,
-    when_due: impl Fn(Event) -> F + Send + Sync + 'static,
-) -> http::HttpResponse
-where
-    F: Future<Output = Event> + Send,
-{
+pub fn stream(mut reader: Reader) -> http::HttpResponse {
     let (sender, body) = http::chunks(16);
     clock::spawn(async move {
         let sending = async {
             while let Some(event) = reader.next().await {
-                let event = when_due(event).await;
                 let _ = sender.send(format!("{}\n", event.json()).into()).await;
             }
         };

@@ -43,8 +43,6 @@ pub struct Push {
     /// Print only the image name.
     #[arg(short, long)]
     quiet: bool,
-    #[arg(skip)]
-    omits_name: bool,
 }
 
 /// Which registry logins a pull sends.
@@ -136,12 +134,7 @@ pub fn warn_about_platform(client: &Client, image: &Value) {
 
 impl Push {
     pub fn new(name: String, quiet: bool) -> Push {
-        Push { name, all_tags: false, quiet, omits_name: false }
-    }
-
-    /// One that prints nothing.
-    pub fn silent(name: String) -> Push {
-        Push { omits_name: true, ..Push::new(name, true) }
+        Push { name, all_tags: false, quiet }
     }
 
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
@@ -177,9 +170,7 @@ impl Push {
         let result = follow(client, &path, logins(client, &reference).await?, &mut layers).await?;
 
         if self.quiet {
-            if !self.omits_name {
-                println!("{reference}");
-            }
+            println!("{reference}");
             return Ok(());
         }
 

@@ -151,6 +151,15 @@ impl<'a> Plan<'a> {
             if let Some(why) = &mount.obstacle {
                 return Err(format!("the data of {path} is in volume {name}, but {why}: remove that mount"));
             }
+            if self.is_ambiguous(&volume, mount) {
+                return Err(format!(
+                    "volume {name} has the data of {path}, which was {} in the project's earlier folder. Service {} would get it \
+                     instead of {}: deploy from the earlier folder, or rename that directory",
+                    volume.origin.source,
+                    mount.service,
+                    mount.source.display()
+                ));
+            }
             is_mounted = true;
         }
 
@@ -164,6 +173,24 @@ impl<'a> Plan<'a> {
         }
 
         Ok(())
+    }
+
+    /// Whether a mount matches a volume only by its relative path, although the stack treats the two as different
+    /// directories.
+    fn is_ambiguous(&self, volume: &Volume, mount: &Mount) -> bool {
+        let has_volume = |deployed: &DeployedMount<'_>| {
+            deployed.is_replaced_by(mount) && deployed.claim == volume.claim.name()
+        };
+        if volume.origin.contains(&mount.source) || self.deployed_mounts.iter().any(has_volume) {
+            return false;
+        }
+
+        let is_origin_mounted = self.mounts.iter().any(|other| volume.origin.contains(&other.source));
+        let is_in_use = self.deployed_mounts.iter().any(|deployed| deployed.host_path == Some(&mount.source));
+        let has_own_volume =
+            self.setting.claims.iter().filter_map(Origin::of).any(|other| other.contains(&mount.source));
+
+        is_origin_mounted || is_in_use || has_own_volume
     }
 
     /// A source can depend on the user and on variables, so a service could lose its data without any edit.

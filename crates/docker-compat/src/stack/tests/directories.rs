@@ -173,6 +173,27 @@ fn later_deploys_keep_the_volume_or_are_refused() {
 }
 
 #[test]
+fn another_folder_never_joins_two_directories() {
+    let both = project(&["/p/data", "/q/data"]);
+    let mut only_second = both.clone();
+    only_second["services"]["s0"]["volumes"] = json!([]);
+
+    for paths in [Vec::new(), vec![PathBuf::from("/q")]] {
+        let first = deploy(both.clone(), setting("/p"), Some(Request { paths: &paths, ..REQUEST })).unwrap();
+        let workloads = first.workloads();
+        let claims = first.filled_claims();
+
+        for (project, workloads) in [(&both, &workloads[..]), (&both, &[]), (&only_second, &workloads)] {
+            let from = |folder| {
+                deploy(project.clone(), Setting { workloads, claims: &claims, ..setting(folder) }, None)
+            };
+            assert!(from("/q").unwrap_err().contains("s1 would get it instead of /q/data"));
+            assert!(from("/p").is_ok());
+        }
+    }
+}
+
+#[test]
 fn time_zones_and_loopback_ports_pin_only_without_the_flag() {
     for (address, request, node) in [
         ("127.0.0.1", Some(REQUEST), None),

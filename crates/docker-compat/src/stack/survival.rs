@@ -8,7 +8,7 @@ use api::containers::process::Process;
 use api::devices::Inventory;
 use api::replication::{Capacity, DirectoryCapacity, Record};
 use api::stacks::task;
-use api::typed::{ConditionStatus, Node, PersistentVolume, PersistentVolumeClaim, Workload};
+use api::typed::{ConditionStatus, Node, PersistentVolume, PersistentVolumeClaim, TaintEffect, Workload};
 use serde_json::Value;
 
 use super::directories::{is_system_path, is_time_zone};
@@ -79,6 +79,9 @@ impl Tie {
             Tie::ReadOnlyBindMount { path, refusal: None } => {
                 format!("It mounts {path}: keep that in the project's folder and deploy with --ship-files")
             }
+            Tie::WritableBindMount(path) if path.contains("{{") => {
+                format!("It can write to {path}: use a replicated volume with that template in its name")
+            }
             Tie::WritableBindMount(path) => format!(
                 "It can write to {path}: deploy with --replicate-mounts SIZE, and with --replicate-path if that is outside the project's folder"
             ),
@@ -121,6 +124,22 @@ pub fn copy_obstacle(node: &Object, bytes: u64) -> Option<String> {
             (*free < bytes).then(|| format!("it has less than {} free", size::quantity(bytes)))
         }
     })
+}
+
+/// Why a service that is stopped on a node would not start there again, with the remedy.
+pub fn restart_obstacle(node: &Object) -> Option<String> {
+    let name = node.name();
+    let spec = Node::of(node).spec();
+
+    if spec.unschedulable() {
+        return Some(format!("it is cordoned; run 'skein uncordon {name}'"));
+    }
+    if !is_ready(node) {
+        return Some(format!("it is not ready; see 'skein why node/{name}'"));
+    }
+
+    let taint = spec.taints().find(|taint| taint.effect() != TaintEffect::PreferNoSchedule)?;
+    Some(format!("it has the taint {}; see 'skein describe node {name}'", taint.key()))
 }
 
 fn is_ready(node: &Object) -> bool {

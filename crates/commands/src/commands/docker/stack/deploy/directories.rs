@@ -99,6 +99,7 @@ impl<'a> Directories<'a> {
         plan.rewrite(project);
         result.volumes = plan.volumes;
         result.check_cluster().await?;
+        result.check_restarts().await?;
         Ok(result)
     }
 
@@ -289,6 +290,26 @@ impl<'a> Directories<'a> {
         Ok(())
     }
 
+    /// Notes if a copy would stop services on a node that accepts no new pods.
+    async fn check_restarts(&mut self) -> Result<(), CommandError> {
+        if self.request.is_none() {
+            return Ok(());
+        }
+
+        let nodes = if_allowed(list(self.deployed.client, &[Node::KIND], "", None).await)?;
+        for node in nodes.unwrap_or_default() {
+            let name = node.name();
+            let has_restarts =
+                self.unfilled_volumes().any(|volume| volume.is_in_use && volume.origin.node == name);
+
+            if has_restarts && let Some(why) = survival::restart_obstacle(&node) {
+                self.refusals.push(format!("the copy must restart the services on node {name}, but {why}"));
+            }
+        }
+
+        Ok(())
+    }
+
     fn unfilled_volumes(&self) -> impl Iterator<Item = &Volume> {
         self.volumes.iter().filter(|volume| !volume.is_filled())
     }
@@ -406,6 +427,9 @@ impl<'a> Directories<'a> {
         };
 
         eprintln!("Filling volume {name} from {}", volume.origin.path);
+        eprintln!(
+            "This continues if the command is interrupted. To cancel: skein volume convert --cancel -n {namespace} {name}"
+        );
         moves::follow(client, &record).await.map_err(failed)
     }
 }

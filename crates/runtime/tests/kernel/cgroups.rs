@@ -74,7 +74,7 @@ fn extra_v1_hierarchy_is_ignored_needs_cgroup_v2() {
         let mount_point = host.tmpfs("v1");
         mount(Some("extra"), &mount_point, Some("cgroup"), MsFlags::empty(), Some("none,name=systemd"))
             .unwrap();
-        host.kill_agent();
+        host.kill_agent().await;
         host.open().await.unwrap();
 
         let uid = host.create_pod("p1").await;

@@ -130,7 +130,7 @@ fn run_files(host: &Host) -> BTreeSet<PathBuf> {
 }
 
 async fn use_runtime(host: &mut Host, program: PathBuf) {
-    host.kill_agent();
+    host.kill_agent().await;
     host.config.oci_runtime = OciRuntime::Program(program);
     host.open().await.unwrap();
 }
@@ -251,7 +251,7 @@ fn next_agent_removes_the_files_of_earlier_execs() {
         let uid = start_sleeper(host).await;
         let before = run_files(host);
 
-        host.kill_agent();
+        host.kill_agent().await;
         let leftovers =
             ["oci/main-0/tenant-notify-1f.sock", "oci/main-0/tenant-tty-2e.sock", "bundles/main/exec-7.json"];
         for name in leftovers {

@@ -244,9 +244,14 @@ impl Host {
     }
 
     /// Simulates a killed agent: drops its in-memory state and leaves everything else.
-    pub fn kill_agent(&mut self) {
+    pub async fn kill_agent(&mut self) {
         self.events = None;
         self.runtime = None;
+
+        // A real kill also ends the runtime's tasks. Here, one that is in the middle of its work keeps the lock until it finishes.
+        let lock = self.config.run.join("runtime.lock");
+        poll_until("the runtime's last task ends", async || fs::File::open(&lock).unwrap().try_lock().ok())
+            .await;
     }
 
     pub fn runtime(&self) -> &Runtime {

@@ -63,7 +63,7 @@ fn image_of_a_volume_is_garbage_only_after_its_pod() {
         spec.mounts.push(mount(image, None));
         host.runtime().start_container(&uid, spec).await.unwrap();
 
-        host.kill_agent();
+        host.kill_agent().await;
         host.open().await.unwrap();
         let collect = async || {
             let garbage = host.runtime().collect_garbage(BTreeSet::from([host.image]), Duration::ZERO).await;

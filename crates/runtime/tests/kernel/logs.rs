@@ -34,7 +34,7 @@ fn termination_message_falls_back_to_the_log() {
 #[test]
 fn follow_crosses_rotations_and_ends_on_exit() {
     on_host(async |host| {
-        host.kill_agent();
+        host.kill_agent().await;
         host.config.log_max_bytes = 20_000;
         host.config.log_max_files = 3;
         host.open().await.unwrap();

@@ -90,7 +90,7 @@ fn containers_may_share_a_pid_namespace() {
             "{inspection}"
         );
 
-        host.kill_agent();
+        host.kill_agent().await;
         host.open().await.unwrap();
         let signal = "kill -HUP $(ps | awk '/[e]cho told/ {print $1; exit}')";
         assert_eq!(host.run(&uid, host.shell_spec("third", signal)).await.code, 0);

@@ -33,12 +33,12 @@ fn a_new_agent_finds_containers_exit_codes_and_logs() {
         let result = host.open().await;
         assert!(matches!(result, Err(OpenError::InUse { .. })), "one agent at a time");
 
-        host.kill_agent();
+        host.kill_agent().await;
         host.open().await.unwrap();
         assert_eq!(host.status(&uid, &spec.name).await, ContainerStatus::Running(started));
         assert!(host.runtime().pod(&uid).await.unwrap().sandboxed);
 
-        host.kill_agent();
+        host.kill_agent().await;
         std::fs::write(shared_directory.join("go"), "").unwrap();
         poll_until("it has ended while there was no agent", async || is_gone(started.pid).then_some(()))
             .await;
@@ -75,7 +75,7 @@ fn shims_have_cgroups_of_their_own_needs_cgroup_v2() {
             || std::fs::read_to_string(&shim_procs).unwrap_or_default() == format!("{shim}\n");
         assert!(is_in_own_cgroup());
 
-        host.kill_agent();
+        host.kill_agent().await;
         std::fs::write(root.join("cgroup.procs"), shim.to_string()).unwrap();
         assert!(!is_in_own_cgroup());
 
@@ -104,7 +104,7 @@ fn lost_shim_kills_its_pod_and_is_reported() {
             let started = host.runtime().start_container(&uid, spec.clone()).await.unwrap();
 
             if !agent_lives {
-                host.kill_agent();
+                host.kill_agent().await;
             }
 
             let shim = shim_pids(&host.dir);
@@ -158,7 +158,7 @@ fn reboot_keeps_volumes() {
         host.runtime().start_container(&uid, spec.clone()).await.unwrap();
         let is_written = async || (host.log(&uid, "main").await == "written\n").then_some(());
         poll_until("the volume holds it", is_written).await;
-        host.kill_agent();
+        host.kill_agent().await;
 
         // Simulate a reboot: the shims die, and the run directory loses its mounts and files.
         let shims = shim_pids(&host.dir);
@@ -196,7 +196,7 @@ fn interrupted_removal_is_finished() {
         let spec = PodSpec::new("p1".parse().unwrap(), "default", "web");
         host.runtime().create_pod(spec.clone()).await.unwrap();
         host.runtime().start_container(&spec.uid, host.shell_spec("main", "exec sleep 1000")).await.unwrap();
-        host.kill_agent();
+        host.kill_agent().await;
 
         // Simulate `remove_pod` being killed after deleting the record, with everything else still present.
         std::fs::remove_file(host.config.data.join("pods/p1/pod.json")).unwrap();
@@ -219,7 +219,7 @@ fn runc_can_replace_the_built_in_runtime() {
         .expect("this test needs runc: run 'scripts/setup.sh test'");
 
     on_host(async |host| {
-        host.kill_agent();
+        host.kill_agent().await;
         host.config.oci_runtime = runtime::OciRuntime::Program(runc.clone());
         host.open().await.unwrap();
         let (log, exit) =
@@ -245,7 +245,7 @@ fn runc_can_replace_the_built_in_runtime() {
 #[test]
 fn hanging_runtime_call_is_killed() {
     on_host(async |host| {
-        host.kill_agent();
+        host.kill_agent().await;
         let hanging_runtime = host.dir.join("hanging");
         std::fs::write(&hanging_runtime, "#!/bin/sh\nsleep 1000\n").unwrap();
         std::fs::set_permissions(&hanging_runtime, std::os::unix::fs::PermissionsExt::from_mode(0o755))
@@ -283,7 +283,7 @@ fn timed_out_start_with_a_failed_rollback_can_be_retried() {
         std::fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
         std::os::unix::fs::symlink(&host.config.executable, program.with_extension("real")).unwrap();
 
-        host.kill_agent();
+        host.kill_agent().await;
         host.config.oci_runtime = runtime::OciRuntime::Program(program);
         host.config.operation_timeout = stretch(Duration::from_secs(3));
         host.open().await.unwrap();
@@ -325,7 +325,7 @@ fn interrupted_release_keeps_logs_and_exits() {
         let exit = host.run(&uid, host.shell_spec("main", "echo said; exit 4")).await;
         assert_eq!((exit.code, shim_pids(&host.dir).len()), (4, 1));
 
-        host.kill_agent();
+        host.kill_agent().await;
 
         // Simulate an agent that was killed right after writing the release marker.
         let pod_directory =
@@ -357,7 +357,7 @@ fn interrupted_release_keeps_logs_and_exits() {
 fn a_pod_of_an_older_agent_does_not_gain_net_raw() {
     on_host(async |host| {
         host.create_pod("p1").await;
-        host.kill_agent();
+        host.kill_agent().await;
 
         let record = host.dir.join("data/pods/p1/pod.json");
         std::fs::write(
@@ -377,7 +377,7 @@ fn a_pod_of_an_older_agent_does_not_gain_net_raw() {
 fn older_pod_keeps_its_oom_and_apparmor_defaults() {
     on_host(async |host| {
         host.create_pod("p1").await;
-        host.kill_agent();
+        host.kill_agent().await;
 
         let path = host.dir.join("data/pods/p1/pod.json");
         let mut record: serde_json::Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();

@@ -15,6 +15,7 @@ mod plugin;
 pub mod socket;
 mod streams;
 mod system;
+mod terminals;
 mod top;
 mod transfers;
 mod update;
@@ -92,7 +93,7 @@ fn removed_or_failure<T>(pruned: Pruned<T>) -> Outcome<Vec<T>> {
 /// What outlives a request.
 #[derive(Default)]
 pub struct Sessions {
-    terminals: streams::Terminals,
+    terminals: terminals::Terminals,
     execs: exec::Execs,
 }
 

@@ -277,10 +277,13 @@ pub(super) fn wait(call: &Call, pod: &Object) -> Outcome {
     };
     let is_condition_met = current.is_none() || (is_idle && condition == "not-running");
 
+    let sessions = call.sessions.clone();
     let (sender, body) = http::chunks(1);
     clock::spawn(async move {
         let wait_for_end = async {
             while let Some(event) = events.next().await {
+                sessions.terminals.drain_before(&event).await;
+
                 if event.action == "die" {
                     exit_code = event
                         .attributes

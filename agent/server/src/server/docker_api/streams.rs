@@ -2,8 +2,6 @@
 //!
 //! Without a terminal, each chunk of output has a header of 8 bytes: the stream's number and the length.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use agent_cluster::clock;
@@ -20,11 +18,11 @@ use hyper::body::{Body, Incoming};
 use hyper::header::{CONNECTION, HeaderValue, UPGRADE};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
 use runtime::ExecError;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
+use super::terminals::Terminal;
 use super::{
     Call, Failure, NAMESPACE, Outcome, empty_response, invalid, lifecycle, not_running, runtime_ids,
 };
@@ -36,28 +34,6 @@ use crate::server::pod_streams::{ending, locate_container, logs};
 const QUEUE_LENGTH: usize = 16;
 /// Interval at which a connection without output is checked for a disconnect.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// The requested width and height of a terminal.
-type SizeSender = watch::Sender<Option<(u16, u16)>>;
-pub(super) type Terminal = Arc<SizeSender>;
-
-/// The containers and execs that clients are attached to, by ID.
-#[derive(Default)]
-pub(super) struct Terminals(Mutex<BTreeMap<String, Weak<SizeSender>>>);
-
-impl Terminals {
-    /// The entry lasts as long as any client holds the result.
-    pub fn open(&self, id: &str) -> Terminal {
-        let mut terminals = self.0.lock();
-        terminals.retain(|_, terminal| terminal.strong_count() > 0);
-        let terminal = terminals.get(id).and_then(Weak::upgrade).unwrap_or_default();
-        terminals.insert(id.into(), Arc::downgrade(&terminal));
-        terminal
-    }
-
-    pub fn is_attached(&self, id: &str) -> bool {
-        Arc::strong_count(&self.open(id)) > 1
-    }
-}
 
 /// The width and the height.
 fn requested_size(call: &Call) -> Outcome<(u16, u16)> {

@@ -129,7 +129,14 @@ pub(super) fn events(call: &Call) -> Outcome {
         until: call.time_parameter("until")?,
     };
 
-    Ok(events::stream(call.server.events.read(selection)))
+    let sessions = call.sessions.clone();
+    Ok(events::stream(call.server.events.read(selection), move |event| {
+        let sessions = sessions.clone();
+        async move {
+            sessions.terminals.drain_before(&event).await;
+            event
+        }
+    }))
 }
 
 /// The sizes of containers and volumes are not measured, which Docker's clients show as unknown or zero.

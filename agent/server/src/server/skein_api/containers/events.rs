@@ -147,14 +147,23 @@ pub fn handle(events: &ContainerEvents, namespace: Option<&str>, query: &Query) 
 
     let filter = Filter::parse(query.all("filter")).map_err(ApiError::BadRequest)?;
     let namespace = namespace.map(String::from);
-    Ok(stream(events.read(Selection { namespace, filter, since: time("since")?, until: time("until")? })))
+    let selection = Selection { namespace, filter, since: time("since")?, until: time("until")? };
+    Ok(stream(events.read(selection), std::future::ready))
 }
 
-pub fn stream(mut reader: Reader) -> http::HttpResponse {
+/// Each event is sent once `when_due` has returned it.
+pub fn stream<F>(
+    mut reader: Reader,
+    when_due: impl Fn(Event) -> F + Send + Sync + 'static,
+) -> http::HttpResponse
+where
+    F: Future<Output = Event> + Send,
+{
     let (sender, body) = http::chunks(16);
     clock::spawn(async move {
         let sending = async {
             while let Some(event) = reader.next().await {
+                let event = when_due(event).await;
                 let _ = sender.send(format!("{}\n", event.json()).into()).await;
             }
         };

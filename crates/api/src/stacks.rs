@@ -1,5 +1,6 @@
 //! The labels and annotations by which the objects of a stack tell the cluster what they need.
 
+pub mod fuzzing;
 pub mod history;
 pub mod task;
 pub mod template;
@@ -20,6 +21,9 @@ pub const FIRST_HOSTNAME: &str = "skein.dev/first-hostname";
 pub const SLOT: &str = "skein.dev/slot";
 /// The comma-separated versions of the Secrets and ConfigMaps that a pod template mounts.
 pub const FILE_VERSIONS: &str = "skein.dev/stack-files";
+
+/// The field manager of deploys.
+pub const FIELD_MANAGER: &str = "skein-stack";
 
 /// The prefix of the names that resolve to a service's pods instead of its stable address.
 pub const TASKS_PREFIX: &str = "tasks.";

@@ -13,7 +13,7 @@ use control::moves::interim::Interim;
 
 use crate::finding::{Cause, Finding, link, listed, missing_link};
 use crate::reader::{Reader, Unreadable};
-use crate::{evidence, nodes};
+use crate::{evidence, nodes, stack_mounts};
 
 const WAITS_FOR_POD: &str = "Pending until a pod uses it";
 const RECREATE: &str = "A claim's class cannot be changed: delete the claim and create it again";
@@ -69,11 +69,18 @@ pub fn examine(reader: &Reader<'_>, claim: &Object) -> Finding {
     }
 }
 
-/// Like [`examine`], and with the state of its backup, which explains no fault of a pod.
-pub fn examine_with_backup(reader: &Reader<'_>, claim: &Object) -> Finding {
+/// Like [`examine`], and with the risks to its data, which explain no fault of a pod.
+pub fn examine_with_risks(reader: &Reader<'_>, claim: &Object) -> Finding {
     let mut finding = examine(reader, claim);
+    finding.causes.extend(backup_cause(reader, claim));
+    finding.causes.extend(stack_mounts::unfilled_cause(reader, claim));
+
+    Finding::new(finding.summary, finding.causes)
+}
+
+fn backup_cause(reader: &Reader<'_>, claim: &Object) -> Option<Cause> {
     if !reader.has_changed_during_backup(claim) {
-        return finding;
+        return None;
     }
 
     let message = format!(
@@ -84,9 +91,8 @@ pub fn examine_with_backup(reader: &Reader<'_>, claim: &Object) -> Finding {
         "{}. If pauses were on, 'skein backup status' says why there was none",
         changed_volume_remedy(claim.namespace(), claim.name())
     );
-    finding.causes.push(Cause::degraded("ChangedDuringBackup", &message).remedy(&remedy));
 
-    Finding::new(finding.summary, finding.causes)
+    Some(Cause::degraded("ChangedDuringBackup", &message).remedy(&remedy))
 }
 
 /// Examines a PersistentVolume apart from its claim.

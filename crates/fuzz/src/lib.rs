@@ -7,6 +7,7 @@ pub fn all() -> Vec<Target> {
     [
         api::manifest::fuzzing::TARGETS,
         api::protobuf::fuzzing::TARGETS,
+        api::stacks::fuzzing::TARGETS,
         raft_store::fuzzing::TARGETS,
         agent_cores::fuzzing::TARGETS,
         agent_cluster::fuzzing::TARGETS,

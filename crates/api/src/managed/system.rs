@@ -63,7 +63,8 @@ fn record_as(manager: &str, kind: &Kind, old: &Object, new: &mut Object, now: Ti
     differs
 }
 
-fn rollback_manager(applier: &str) -> String {
+/// The manager whose fields the next apply of `applier` treats as its own.
+pub fn rollback_manager(applier: &str) -> String {
     let mut name = format!("{ROLLBACK}:{applier}");
     while name.len() > MAX_MANAGER_BYTES {
         name.pop();

@@ -181,6 +181,7 @@ fuzz_tests! {
     cluster_files_survive_mutation: "cluster-file",
     compose_files_survive_mutation: "compose-file",
     compose_variables_survive_mutation: "compose-variables",
+    stack_templates_survive_mutation: "stack-template",
     http_framing_survives_mutation: "http-framing",
     ingress_annotations_survive_mutation: "ingress-annotations",
     gateway_rules_survive_mutation: "gateway-rule",

@@ -104,6 +104,10 @@ fn refusals_change_nothing(world: &World) {
     expect_exit(world, 0, &deploy_elsewhere(world, FLAGS), 1, "container rival can write to /srv/shop/data");
     sh(world, HOME, "skein rm -f rival");
 
+    sh(world, 0, "skein cordon host2");
+    expect_exit(world, 0, &deploy_elsewhere(world, FLAGS), 1, "run 'skein uncordon host2'");
+    sh(world, 0, "skein uncordon host2");
+
     world.until("only the stack's first pods exist", || objects() == before);
 }
 
@@ -126,6 +130,9 @@ fn interrupted_copy_is_resumed(world: &World) {
     });
     sh(world, HOME, "test -e /srv/shop/data/again -a -s /srv/shop/data/large");
 
+    let is_listed = || try_sh(world, 0, "skein why -o json").1.contains("MountNotReplicated");
+    assert!(is_listed());
+
     expect_exit(world, 0, &deploy_elsewhere(world, ""), 0, "is still the directory /srv/shop/data");
     expect_exit(
         world,
@@ -135,6 +142,7 @@ fn interrupted_copy_is_resumed(world: &World) {
         "from /srv/shop/data on node host2",
     );
     assert!(!world.get_list(0, "pvc").iter().any(is_directory));
+    world.until("the problem is resolved", || !is_listed());
 
     // After a lost write, a number would be reported twice.
     assert_eq!(sh(world, HOME, "sort /srv/seen/count | uniq -d"), "");

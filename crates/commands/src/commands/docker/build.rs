@@ -277,9 +277,15 @@ impl Build {
             for tag in self.tag {
                 // The build has put it there, and the user may lack the permission to push.
                 let is_in_registry = Reference::parse(&tag).is_ok_and(|name| name.registry() == OWN_REGISTRY);
-                if !(client.is_remote() && is_in_registry) {
-                    images::Push::new(tag, self.quiet).run(client).await?;
+                if client.is_remote() && is_in_registry {
+                    continue;
                 }
+
+                // buildx prints only the ID, but scripts may rely on the names from `skein build`.
+                let is_silent = self.quiet && super::buildx::is_invoked();
+                let push =
+                    if is_silent { images::Push::silent(tag) } else { images::Push::new(tag, self.quiet) };
+                push.run(client).await?;
             }
         }
 

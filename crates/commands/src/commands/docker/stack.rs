@@ -436,7 +436,9 @@ impl DeployedStack<'_> {
         for claim in self.list_owned(&[PersistentVolumeClaim::KIND]).await? {
             let name = api::containers::names::display_name(&claim.0);
             let scope = namespace_flag(self.namespace);
-            println!("volume {name} kept: 'skein volume rm {name}{scope}' deletes its data");
+            let is_directory = claim.annotation(api::bind::ANNOTATION).is_some();
+            let effect = if is_directory { "deletes it, but not its directory" } else { "deletes its data" };
+            println!("volume {name} kept: 'skein volume rm {name}{scope}' {effect}");
         }
 
         Ok(())

@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use api::duration::rfc3339;
-use api::{Kind, Object};
+use api::managed::system::rollback_manager;
+use api::{Kind, Object, stacks};
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
@@ -141,8 +142,12 @@ impl Workload {
         resources::title(self.kind, self.object.name())
     }
 
+    fn path(&self) -> String {
+        resources::path(self.kind, self.object.namespace(), self.object.name())
+    }
+
     async fn patch(&self, client: &Client, format: &str, patch: &Value) -> Result<(), CommandError> {
-        let path = resources::path(self.kind, self.object.namespace(), self.object.name());
+        let path = self.path();
         let media = format!("application/{format}+json");
         client.request_json(Method::PATCH, &path, &media, patch.to_string().into_bytes()).await?;
         Ok(())
@@ -176,7 +181,14 @@ impl Workload {
             return Ok(());
         }
 
-        self.patch(client, "json-patch", &versions::rollback_patch(&self.object, version)).await?;
+        let mut path = self.path();
+        // Otherwise the next deploy could not remove the restored fields.
+        if self.object.label(stacks::STACK).is_some() {
+            path = format!("{path}?fieldManager={}", escape(&rollback_manager(stacks::FIELD_MANAGER)));
+        }
+
+        let patch = versions::rollback_patch(&self.object, version).to_string();
+        client.request_json(Method::PATCH, &path, "application/json-patch+json", patch.into_bytes()).await?;
         println!("{} rolled back", self.title());
         Ok(())
     }

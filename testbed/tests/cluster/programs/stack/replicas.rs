@@ -62,6 +62,7 @@ fn replicas_keep_their_identities_and_rollbacks_restore_their_files() {
     assert_eq!(sh(world, 0, "skein stack logs --raw id client"), "id_client 99 hello\n");
     assert!(!deploy(world, "one", "").contains(" configured"));
 
+    deploy_removes_what_a_rollback_restored(world);
     slots_keep_their_volumes(world);
     rollbacks_restore_the_files(world);
 
@@ -76,6 +77,20 @@ fn replicas_keep_their_identities_and_rollbacks_restore_their_files() {
     assert!(copies() >= 4);
     sh(world, 0, "skein stack rm id");
     assert_eq!(copies(), 0);
+}
+
+fn deploy_removes_what_a_rollback_restored(world: &World) {
+    let has_variable = || sh(world, 0, "skein get deployment id-member -o json").contains("OBSOLETE");
+
+    for edit in ["s/{ID:/{OBSOLETE: a, ID:/", "s/OBSOLETE: a, //"] {
+        sh(world, 0, &format!("sed -i '{edit}' /srv/id/compose.yaml"));
+        deploy(world, "one", "--wait");
+    }
+    sh(world, 0, "skein rollout undo deployment/id-member");
+    assert!(has_variable());
+
+    deploy(world, "one", "--wait");
+    assert!(!has_variable());
 }
 
 fn slots_keep_their_volumes(world: &World) {

@@ -43,6 +43,8 @@ pub struct Push {
     /// Print only the image name.
     #[arg(short, long)]
     quiet: bool,
+    #[arg(skip)]
+    omits_name: bool,
 }
 
 /// Which registry logins a pull sends.
@@ -134,7 +136,12 @@ pub fn warn_about_platform(client: &Client, image: &Value) {
 
 impl Push {
     pub fn new(name: String, quiet: bool) -> Push {
-        Push { name, all_tags: false, quiet }
+        Push { name, all_tags: false, quiet, omits_name: false }
+    }
+
+    /// One that prints nothing.
+    pub fn silent(name: String) -> Push {
+        Push { omits_name: true, ..Push::new(name, true) }
     }
 
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
@@ -170,7 +177,9 @@ impl Push {
         let result = follow(client, &path, logins(client, &reference).await?, &mut layers).await?;
 
         if self.quiet {
-            println!("{reference}");
+            if !self.omits_name {
+                println!("{reference}");
+            }
             return Ok(());
         }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use api::Object;
 use api::replication;
 use api::skein_v1::{ClusterStatus, Endpoint};
+use api::stacks::FIELD_MANAGER;
 use api::typed::{
     ConfigMap, Network, PersistentVolume, PersistentVolumeClaim, Secret, Service, StorageClass,
 };
@@ -394,7 +395,7 @@ impl DeployedStack<'_> {
 
     async fn send(self, object: &Object, query: &str) -> Result<Value, CommandError> {
         let path = resources::path(kind_of(object)?, self.namespace, object.name());
-        let path = format!("{path}?fieldManager=skein-stack&force=true&fieldValidation=Strict{query}");
+        let path = format!("{path}?fieldManager={FIELD_MANAGER}&force=true&fieldValidation=Strict{query}");
         let response =
             self.client.request_json(Method::PATCH, &path, api::managed::MEDIA_TYPE, object.to_vec()).await?;
         for warning in response.warnings.iter().filter(|_| query.is_empty()) {

@@ -201,13 +201,14 @@ impl<D: Disk> Replica<D> {
         needed_indexes.chain(self.feeder.needed_indexes()).filter(|index| *index > base).min()
     }
 
-    /// On the leader, proposes compacting the history by age.
+    /// On the leader, proposes compacting the history by age. Every replica takes samples, so that a new leader
+    /// knows the ages too.
     pub(super) fn sample_history(&mut self) {
+        let Some(floor) = self.housekeeping.sample(self.now, self.state.revision) else { return };
         if !self.is_established() {
-            return self.housekeeping.revision_samples.clear();
+            return;
         }
 
-        let Some(floor) = self.housekeeping.sample(self.now, self.state.revision) else { return };
         let drops_changes = self.state.history.oldest_revision().is_some_and(|oldest| oldest <= floor);
         if drops_changes && !self.log.is_disk_full() && !self.has_uncommitted_internal() {
             self.propose_internal(&Command::Compact { floor, epoch: self.state.epoch });

@@ -5,9 +5,11 @@
 use std::collections::BTreeMap;
 
 use raft_store::check::watch::WatcherState;
+use raft_store::timing::{HISTORY_MS, HISTORY_SAMPLE_MS};
 use raft_store::{Entry, Key, Revision, View};
 use rand::Rng;
 
+use crate::scenarios;
 use crate::world::World;
 
 const WATCHERS: usize = 3;
@@ -88,4 +90,22 @@ pub fn verify(world: &mut World, view: &View) {
         watcher.resume(view);
         assert_eq!(watcher.state.entries, listed, "A5: the watcher's state differs from a new list");
     }
+}
+
+#[test]
+fn history_expires_on_time_after_a_change_of_leader() {
+    let mut world = scenarios::world(3, &[2, 3], &[]);
+    scenarios::propose(&mut world, scenarios::put(1, "a", "1", None));
+    scenarios::settle(&mut world);
+
+    let leader = world.leader().unwrap();
+    let follower = leader % 3 + 1;
+    let revision = world.view(leader).revision();
+    let has_expired = |world: &World| world.view(follower).floor() >= revision;
+
+    world.run_for(HISTORY_MS - HISTORY_SAMPLE_MS);
+    assert!(!has_expired(&world));
+
+    world.isolate(leader);
+    assert!(world.run_until(4 * HISTORY_SAMPLE_MS, has_expired));
 }

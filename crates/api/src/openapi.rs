@@ -4,6 +4,7 @@
 //! programs that compute their own differences read.
 
 mod custom;
+pub mod descriptions;
 mod protobuf;
 mod types;
 pub mod v2;

@@ -15,10 +15,44 @@ const NO_CSI: &str = "in this release, nothing mounts csi volumes";
 
 /// The warnings for a new object whose kind, or some of whose fields, have no effect.
 pub fn of_new(kind: &Kind, document: &Value) -> Vec<String> {
+    match of_kind(kind) {
+        Some(warning) => vec![warning],
+        None => warnings(kind.type_name, document),
+    }
+}
+
+/// The warning for a kind that has no effect. Its description repeats it.
+pub(crate) fn of_kind(kind: &Kind) -> Option<String> {
     match kind.is_inert {
-        true if kind == CSIDriver::KIND => vec![format!("CSIDriver is stored but has no effect: {NO_CSI}")],
-        true => vec![format!("{} is stored but has no effect in this release", kind.kind)],
-        false => warnings(kind.type_name, document),
+        true if kind == CSIDriver::KIND => Some(format!("CSIDriver is stored but has no effect: {NO_CSI}")),
+        true => Some(format!("{} is stored but has no effect in this release", kind.kind)),
+        false => None,
+    }
+}
+
+/// Whether a field is a type of volume that skein lacks, and that a PersistentVolume is therefore rejected with.
+pub fn is_rejected_source(type_name: &str, field: &Field) -> bool {
+    type_name == "core.v1.PersistentVolumeSpec" && field.shape == Shape::Any
+}
+
+/// The sentence for the description of a field that causes a warning.
+pub(crate) fn field_note(type_name: &str, field: &Field) -> Option<String> {
+    if is_rejected_source(type_name, field) {
+        return Some("This release rejects a PersistentVolume of this type.".into());
+    }
+
+    let subject = match field.ignored.as_deref()? {
+        "" if type_name == "core.v1.PersistentVolumeSpec" && field.name == "csi" => {
+            format!("a driver other than {}", replication::PROVISIONER)
+        }
+        "" => "this field".to_string(),
+        neutral => format!("a value other than {neutral}"),
+    };
+
+    if field.is_unsupported {
+        Some(format!("This release does not support {subject}: a pod that uses it cannot start."))
+    } else {
+        Some(format!("This release ignores {subject}."))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{IDENTITY, identity};
+use super::{IDENTITY, descriptions, identity};
 use crate::kinds::Kind;
 use crate::{Object, definitions};
 
@@ -71,6 +71,12 @@ fn add_standard_fields(schema: &mut Value, metadata: &Value) {
     schema["properties"]["apiVersion"] = json!({"type": "string"});
     schema["properties"]["kind"] = json!({"type": "string"});
     schema["properties"]["metadata"] = metadata.clone();
+
+    for name in ["apiVersion", "kind", "metadata"] {
+        if let Some(description) = descriptions::of_standard_field(name) {
+            schema["properties"][name]["description"] = json!(description);
+        }
+    }
 }
 
 /// Leaves out what version 2 cannot express, so that a client never rejects an object that the server would accept.

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{IDENTITY, identity};
+use super::{IDENTITY, descriptions, identity};
 use crate::kinds::Kind;
 use crate::schema::{Field, ListType, PatchStrategy, Schema, Shape};
 
@@ -25,9 +25,13 @@ impl Types {
 
     /// Adds the type of a built-in kind, and returns its name.
     pub fn add_kind(&mut self, kind: &Kind) -> String {
-        let name = self.add(kind.type_name);
-        if let Some(schema) = self.schemas.get_mut(&name) {
-            schema[IDENTITY] = json!([identity(kind)]);
+        let type_name = type_name_of(kind);
+        let name = self.add(&type_name);
+
+        let schema = self.schemas.entry(name.clone()).or_insert_with(|| json!({"type": "object"}));
+        schema[IDENTITY] = json!([identity(kind)]);
+        if let Some(description) = descriptions::of_kind(&type_name, kind) {
+            schema["description"] = json!(description);
         }
 
         name
@@ -51,13 +55,16 @@ impl Types {
         let mut properties = Map::new();
         let mut required = Vec::new();
         for field in schema_type.fields.values() {
-            properties.insert(field.name.clone(), self.property(field));
+            properties.insert(field.name.clone(), self.property(type_name, field));
             if self.is_required(type_name, field) {
                 required.push(&field.name);
             }
         }
 
         let mut schema = json!({"type": "object", "properties": properties});
+        if let Some(description) = descriptions::of_type(type_name) {
+            schema["description"] = json!(description);
+        }
         if !required.is_empty() {
             schema["required"] = json!(required);
         }
@@ -75,10 +82,10 @@ impl Types {
         field.required && (is_enforced || self.version == Version::V3)
     }
 
-    fn property(&mut self, field: &Field) -> Value {
+    fn property(&mut self, type_name: &str, field: &Field) -> Value {
         let mut property = self.shape(&field.shape);
-        if field.ignored.is_some() {
-            property["description"] = json!("This release ignores this field.");
+        if let Some(description) = descriptions::of_field(type_name, field) {
+            property["description"] = json!(description);
         }
         if let (Some(default), Version::V3) = (&field.default, self.version) {
             property["default"] = default.clone();
@@ -113,6 +120,15 @@ impl Types {
             }
         }
     }
+}
+
+/// The metrics kinds are never decoded, so the schema has no type for them. They are published without fields.
+pub fn type_name_of(kind: &Kind) -> String {
+    if kind.type_name.is_empty() {
+        return format!("{}.{}.{}", kind.group.trim_end_matches(".k8s.io"), kind.version, kind.kind);
+    }
+
+    kind.type_name.into()
 }
 
 pub fn v2_reference(name: &str) -> Value {

@@ -55,7 +55,7 @@ impl Document {
         let mut document = Document { encoding, metadata, paths: BTreeMap::new(), schemas: BTreeMap::new() };
 
         for kind in Discovery::with(custom_kinds.iter().copied()).kinds() {
-            if !kind.is_custom() && !kind.type_name.is_empty() {
+            if !kind.is_custom() {
                 let name = types.add_kind(kind);
                 document.add_operations(kind, &name, &format!("{}List", kind.kind));
             }

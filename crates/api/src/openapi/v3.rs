@@ -82,7 +82,7 @@ pub fn document(path: &str, custom: impl IntoIterator<Item = (&'static Kind, Obj
 fn generate(group: &str, version: &str) -> Value {
     let mut paths = Map::new();
     let mut types = Types::new(Version::V3);
-    for kind in Discovery::with([]).kinds_of(group, version).filter(|kind| !kind.type_name.is_empty()) {
+    for kind in Discovery::with([]).kinds_of(group, version) {
         paths.insert(object_path(kind), operations(kind));
         types.add_kind(kind);
     }

@@ -1,4 +1,4 @@
-//! kubectl reads the OpenAPI v2 document, in protobuf, and it follows the definitions of custom kinds.
+//! kubectl reads the OpenAPI documents, version 2 in protobuf, and they follow the definitions of custom kinds.
 
 use serde_json::json;
 
@@ -37,4 +37,32 @@ pub fn version_2_describes_builtin_and_custom_kinds(world: &World) {
     let document = world.api(0).get("/openapi/v2").unwrap();
     assert!(document["definitions"]["io.k8s.api.core.v1.Pod"].is_object());
     assert!(document["definitions"]["test.openapi.v1.Boat"].is_null());
+}
+
+pub fn explain_describes_fields_and_says_what_is_ignored(world: &World) {
+    let mut canoes = definition("explain.test", "v1", "Canoe", "canoes");
+    canoes["spec"]["versions"][0]["schema"]["openAPIV3Schema"] =
+        json!({"type": "object", "properties": {"size": {"type": "integer"}}});
+    world.api(1).post(DEFINITIONS, &canoes).unwrap();
+
+    let pages: [(&str, &[&str]); 5] = [
+        ("pod.spec", &["Labels that the pod's node must have.", "This release ignores this field."]),
+        ("flowschemas", &["FlowSchema is stored but has no effect"]),
+        ("addresspools", &["Addresses that skein may give"]),
+        ("canoes", &["APIVersion defines", "What sort of object"]),
+        ("canoes.metadata", &["Standard object's metadata", "CreationTimestamp is a timestamp"]),
+    ];
+    for command in ["kubectl explain", EXPLAIN] {
+        for (path, phrases) in pages {
+            // kubectl wraps the lines.
+            let page = kubectl(world, &format!("{command} {path}"));
+            let text = page.split_whitespace().collect::<Vec<_>>().join(" ");
+
+            for &phrase in phrases {
+                assert!(text.contains(phrase), "{command} {path} lacks {phrase:?}: {page}");
+            }
+        }
+    }
+
+    world.run(1, &["skein", "delete", "crd", "canoes.explain.test"]);
 }

@@ -3,7 +3,9 @@
 pub mod custom;
 
 use api::kinds::Kind;
-use api::schema::{Field, Schema, Shape, Type};
+use api::openapi::descriptions;
+use api::schema::{Field, Schema, Shape};
+use api::unsupported_fields::is_rejected_source;
 use clap::Args;
 
 use super::discovery::{Discovered, may_be_custom};
@@ -48,32 +50,43 @@ impl Explain {
     }
 
     fn page(&self) -> Result<String, CommandError> {
-        let (kind, field, nested) = find(&self.path)?;
-        let mut page = heading(kind, field.map(|field| cells(field, 0)));
+        let Found { kind, field, nested } = find(&self.path)?;
+        let mut page = heading(kind, field.map(|(owner, field)| cells(owner, field, 0)));
         if kind.is_inert {
             page += "NOTE:      objects of this kind are stored, but have no effect in this release\n";
         }
 
-        if let Some(nested) = nested {
-            let mut rows = Vec::new();
-            self.list(nested, &[], &mut rows);
-            page += &table(&rows);
+        let purpose = field.and_then(|(owner, field)| descriptions::purpose(owner, field));
+        if let Some(description) = purpose.or_else(|| descriptions::of_type(nested?)) {
+            page += &paragraph(description);
         }
 
-        Ok(page)
+        let mut rows = Vec::new();
+        if let Some(nested) = nested {
+            self.list(nested, &[], &mut rows);
+        }
+
+        Ok(if rows.is_empty() { page } else { page + &table(&rows) })
     }
 
     /// A recursive type is expanded only once. `ancestors` holds the enclosing types.
-    fn list(&self, parent: &Type, ancestors: &[&Shape], rows: &mut Vec<Vec<String>>) {
-        for field in parent.fields.values() {
-            rows.push(cells(field, ancestors.len() + 1));
-            if let Some(nested) =
-                element_type(&field.shape).filter(|_| self.recursive && !ancestors.contains(&&field.shape))
+    fn list(&self, owner: &str, ancestors: &[&Shape], rows: &mut Vec<Vec<String>>) {
+        for field in fields(Some(owner)) {
+            rows.push(cells(owner, field, ancestors.len() + 1));
+            if self.recursive
+                && !ancestors.contains(&&field.shape)
+                && let Some(nested) = element_type(&field.shape)
             {
                 self.list(nested, &[ancestors, &[&field.shape]].concat(), rows);
             }
         }
     }
+}
+
+fn paragraph(description: &str) -> String {
+    let mut text = "\nDESCRIPTION:\n".to_string();
+    text.extend(description.lines().map(|line| format!("  {line}").trim_end().to_string() + "\n"));
+    text
 }
 
 fn heading(kind: &Kind, field: Option<Vec<String>>) -> String {
@@ -99,11 +112,17 @@ fn unknown_field<'a>(
 
 /// Whether the path is valid, and means the same in every cluster.
 pub fn is_built_in(path: &str) -> bool {
-    find(path).is_ok_and(|(kind, ..)| !may_be_custom(kind))
+    find(path).is_ok_and(|found| !may_be_custom(found.kind))
 }
 
-/// A path's kind, its last field, and that field's type.
-type Found = (&'static Kind, Option<&'static Field>, Option<&'static Type>);
+/// Where a path leads.
+struct Found {
+    kind: &'static Kind,
+    /// The last field, after the name of the type that has it.
+    field: Option<(&'static str, &'static Field)>,
+    /// The name of the type whose fields are below it.
+    nested: Option<&'static str>,
+}
 
 fn find(path: &str) -> Result<Found, CommandError> {
     let (word, rest) = path.split_once('.').unwrap_or((path, ""));
@@ -111,47 +130,58 @@ fn find(path: &str) -> Result<Found, CommandError> {
 
     let rest = rest.strip_prefix(kind.group).unwrap_or(rest);
     let mut parent_path = word.to_string();
-    let mut last_field = None;
-    let mut nested_type = Schema::get().lookup(kind.type_name);
+    let mut found = Found { kind, field: None, nested: Some(kind.type_name) };
     for name in rest.split('.').filter(|name| !name.is_empty()) {
-        let Some(field) = nested_type.and_then(|nested_type| nested_type.fields.get(name)) else {
-            return Err(unknown_field(&parent_path, name, names(nested_type)));
+        let Some(field) = fields(found.nested).find(|field| field.name == name) else {
+            return Err(unknown_field(
+                &parent_path,
+                name,
+                fields(found.nested).map(|field| field.name.as_str()),
+            ));
         };
 
         parent_path = format!("{parent_path}.{name}");
-        last_field = Some(field);
-        nested_type = element_type(&field.shape);
+        found.field = found.nested.map(|owner| (owner, field));
+        found.nested = element_type(&field.shape);
     }
 
-    Ok((kind, last_field, nested_type))
+    Ok(found)
 }
 
-fn names(parent: Option<&Type>) -> impl Iterator<Item = &str> {
-    parent.into_iter().flat_map(|parent| parent.fields.keys()).map(String::as_str)
+fn fields(owner: Option<&str>) -> impl Iterator<Item = &'static Field> {
+    owner.and_then(|name| Schema::get().lookup(name)).into_iter().flat_map(|owner| owner.fields.values())
 }
 
 /// The paths of the direct child fields.
 pub fn child_paths(path: &str) -> Vec<String> {
-    names(find(path).ok().and_then(|(_, _, nested)| nested)).map(|name| format!("{path}.{name}")).collect()
+    fields(find(path).ok().and_then(|found| found.nested))
+        .map(|field| format!("{path}.{}", field.name))
+        .collect()
 }
 
-fn element_type(shape: &Shape) -> Option<&'static Type> {
+fn element_type(shape: &Shape) -> Option<&str> {
     match shape {
         Shape::List(item) | Shape::Map(item) => element_type(item),
-        _ => Schema::get().of(shape),
+        Shape::Type(name) => Some(name),
+        _ => None,
     }
 }
 
-fn cells(field: &Field, depth: usize) -> Vec<String> {
+/// In a list of fields, where `depth` is above zero, the notes end in the start of the description.
+fn cells(owner: &str, field: &Field, depth: usize) -> Vec<String> {
     let default = field.default.as_ref().filter(|value| !value.is_object());
     let effect = if field.is_unsupported { "prevents the pod from starting" } else { "has no effect" };
     let ignored = field.ignored.as_deref().map(|supported| match supported {
+        "" if is_rejected_source(owner, field) => "is rejected in this release".into(),
         "" => format!("{effect} in this release"),
         supported => format!("anything but {supported} {effect} in this release"),
     });
     let notes =
         [field.required.then(|| "required".into()), default.map(|value| format!("default {value}")), ignored];
-    let notes: Vec<String> = notes.into_iter().flatten().collect();
+    let mut notes: Vec<String> = notes.into_iter().flatten().collect();
+    if depth > 0 {
+        notes.extend(descriptions::purpose(owner, field).map(custom::summary));
+    }
 
     vec!["  ".repeat(depth) + &field.name, format!("<{}>", type_name(&field.shape)), notes.join("; ")]
 }
@@ -192,8 +222,10 @@ mod tests {
 
     #[test]
     fn a_path_traverses_lists_and_errors_name_the_invalid_part() {
-        assert!(explain("po.spec.containers.name").ends_with("name <string> required\n"));
-        assert!(explain("deployments.apps.spec.replicas").ends_with("<integer> default 1\n"));
+        assert!(explain("po.spec.containers.name").contains("name <string> required\n\nDESCRIPTION:\n"));
+        assert!(explain("deployments.apps.spec.replicas").contains("<integer> default 1\n\nDESCRIPTION:\n"));
+        assert!(explain("po.spec").contains("Labels that the pod's node must have."));
+        assert!(explain("pv.spec.rbd").contains("is rejected"));
         assert_eq!(
             explain("po.spec.contianers"),
             "po.spec has no field \"contianers\": did you mean containers?"

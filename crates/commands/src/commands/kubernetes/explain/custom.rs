@@ -3,7 +3,7 @@
 use api::kinds::Kind;
 use serde_json::Value;
 
-use super::{heading, table, unknown_field};
+use super::{heading, paragraph, table, unknown_field};
 use crate::client::Client;
 use crate::commands::CommandError;
 use crate::commands::kubernetes::discovery::{Discovered, may_be_custom};
@@ -101,8 +101,7 @@ impl Document {
         let (schema, last) = self.find(word, fields)?;
         let mut page = heading(self.kind, last);
         if let Some(description) = schema["description"].as_str() {
-            page += "\nDESCRIPTION:\n";
-            page.extend(description.lines().map(|line| format!("  {line}").trim_end().to_string() + "\n"));
+            page += &paragraph(description);
         }
 
         let mut rows = Vec::new();
@@ -145,7 +144,7 @@ fn cells(parent: &Value, name: &str, field: &Value, depth: usize) -> Vec<String>
     vec!["  ".repeat(depth) + name, format!("<{}>", type_name(field)), notes.join("; ")]
 }
 
-fn summary(description: &str) -> String {
+pub(super) fn summary(description: &str) -> String {
     let text = description.split_whitespace().collect::<Vec<_>>().join(" ");
     let sentence = text.split_inclusive(". ").next().unwrap_or_default().trim_end();
     match sentence.char_indices().nth(MAX_SUMMARY_CHARACTERS) {

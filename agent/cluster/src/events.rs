@@ -2,6 +2,8 @@
 //!
 //! A repeated event increments a count. Recording is best effort: an event that cannot be written is dropped.
 
+mod component;
+
 use std::collections::BTreeSet;
 
 use agent_cores::timing;
@@ -50,6 +52,7 @@ pub struct Report {
     reason: String,
     message: String,
     warning: bool,
+    component: &'static str,
 }
 
 impl Report {
@@ -85,7 +88,14 @@ impl Report {
             reason: reason.into(),
             message: message.into(),
             warning,
+            component: component::of_agent(&subject.kind, reason),
         }
+    }
+
+    /// Attributes it to the scheduler or a controller, instead of this node.
+    pub fn by_controller(mut self, kind: &Kind) -> Report {
+        self.component = component::of_controller(kind, &self.reason);
+        self
     }
 
     /// Writes it now.
@@ -165,8 +175,8 @@ impl Report {
             "metadata": {"name": self.name, "namespace": self.namespace, "uid": clock::uuid(), "creationTimestamp": now},
             "involvedObject": self.involved_object, "reason": self.reason, "message": self.message,
             "type": if self.warning { "Warning" } else { "Normal" },
-            "source": {"component": "skein", "host": source}, "firstTimestamp": now, "count": 0,
-            "reportingComponent": "skein", "reportingInstance": source,
+            "source": {"component": self.component, "host": source}, "firstTimestamp": now, "count": 0,
+            "reportingComponent": api::selector::OWN_REPORTER, "reportingInstance": source,
         }))
     }
 }

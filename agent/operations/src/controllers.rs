@@ -294,7 +294,7 @@ async fn record_events(cluster: Arc<Cluster>, mut event_receiver: mpsc::Receiver
     while event_receiver.recv_many(&mut events, EVENT_BATCH_LEN).await > 0 {
         let report = |event: EventRecord| {
             let new_report = if event.warning { Report::warning } else { Report::normal };
-            new_report(event.kind, &event.object, event.reason, &event.message)
+            new_report(event.kind, &event.object, event.reason, &event.message).by_controller(event.kind)
         };
         Report::send_all(events.drain(..).map(report).collect(), &cluster).await;
     }

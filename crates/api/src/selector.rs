@@ -217,6 +217,8 @@ fn bracketed(text: &str) -> Result<Vec<String>, SelectorError> {
 
 /// An Event without one is selected by its `reportingComponent`.
 const EVENT_SOURCE: &str = "/source/component";
+/// The `reportingComponent` of skein's own events. It was also their source up to 0.3.0, and still selects them as that.
+pub const OWN_REPORTER: &str = "skein";
 
 /// A field selector: `spec.nodeName=a,status.phase!=Running`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -246,7 +248,11 @@ impl FieldSelector {
             };
 
             let is_unset = actual.is_empty() && matches!(term.value.as_str(), "false" | "0");
-            (actual == term.value || is_unset) == term.equal
+            let is_own_event = term.pointer == EVENT_SOURCE
+                && term.value == OWN_REPORTER
+                && Event::of(object).reporting_component() == OWN_REPORTER;
+
+            (actual == term.value || is_unset || is_own_event) == term.equal
         })
     }
 

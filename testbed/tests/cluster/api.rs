@@ -5,6 +5,7 @@ pub mod binding;
 pub mod conformance;
 pub mod create;
 pub mod custom_resources;
+pub mod go_clients;
 pub mod kubectl_streams;
 pub mod openapi;
 pub mod requests;

@@ -30,9 +30,10 @@ impl Objects {
         }
 
         check_identity(target.kind, target.namespace, Some(target.name), &object)?;
-        model.check_is_conditional(&object)?;
 
-        let written_object = self.change(target, options, |_| Ok(object.clone())).await?;
+        // A missing object is reported before a missing resourceVersion.
+        let replacement = |_: &Object| model.check_is_conditional(&object).map(|()| object.clone());
+        let written_object = self.change(target, options, replacement).await?;
         warnings.extend(unsupported_fields::of_dropped_change(target.kind, &object.0, &written_object.0));
         Ok(Written { object: written_object, warnings })
     }

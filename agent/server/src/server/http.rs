@@ -42,6 +42,8 @@ pub struct Accept {
     pub table: bool,
     pub aggregated: bool,
     pub metadata_only: bool,
+    /// The client would rather have had a list of metadata in protobuf, as Go's would.
+    pub prefers_protobuf: bool,
     /// What kubectl wants of `/openapi/v2`.
     pub openapi_protobuf: bool,
     /// None of the accepted formats can be served.
@@ -73,6 +75,10 @@ impl Accept {
                 }
                 (OPENAPI_PROTOBUF, None) => accept.openapi_protobuf = true,
                 ("application/json" | "application/*" | "*/*", None) => {}
+                (api::protobuf::MEDIA_TYPE, Some("PartialObjectMetadataList")) => {
+                    accept.prefers_protobuf = true;
+                    continue;
+                }
                 _ => continue,
             }
 
@@ -319,6 +325,12 @@ mod tests {
         let describe = "application/vnd.kubernetes.protobuf,application/json";
         assert_eq!(Accept::parse(describe), Accept::default());
         assert!(Accept::parse("application/vnd.kubernetes.protobuf").is_unacceptable);
+
+        let metadata = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+        let go_client =
+            Accept::parse(&format!("{},{metadata}", metadata.replace("json", "vnd.kubernetes.protobuf")));
+        assert!(go_client.metadata_only && go_client.prefers_protobuf);
+        assert!(!Accept::parse(metadata).prefers_protobuf);
 
         let discovery = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
         assert!(Accept::parse(discovery).aggregated);

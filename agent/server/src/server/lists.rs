@@ -28,7 +28,13 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 pub enum Form {
     Whole,
     Metadata,
-    Table { now: Timestamp, include: tables::Include },
+    /// Without `kind` and `apiVersion`, which items lack in protobuf. Go's client clears them in a single object but not
+    /// in an item, and would find the two unequal.
+    UntypedMetadata,
+    Table {
+        now: Timestamp,
+        include: tables::Include,
+    },
 }
 
 /// A list that is being written.
@@ -125,7 +131,7 @@ impl Form {
     fn head(&self, model: &Model) -> String {
         let (version, name, items) = match self {
             Form::Whole => (model.kind.api_version(), model.list_kind(), "\"items\"".into()),
-            Form::Metadata => {
+            Form::Metadata | Form::UntypedMetadata => {
                 ("meta.k8s.io/v1".into(), "PartialObjectMetadataList".into(), "\"items\"".into())
             }
             Form::Table { .. } => {
@@ -141,6 +147,7 @@ impl Form {
         match self {
             Form::Whole => list::item(model.kind, api::conversion::in_version_of(model.kind, object)),
             Form::Metadata => partial_metadata(&object),
+            Form::UntypedMetadata => json!({"metadata": object.meta().json()}),
             Form::Table { now, include } => model.row(&object, *now, *include),
         }
     }

@@ -159,6 +159,8 @@ async fn list_collection(objects: &Objects, resource: &Resource, accept: Accept,
 
     let form = if accept.table {
         Form::Table { now: clock::agreed(), include: parse_include_object(query.get("includeObject")) }
+    } else if accept.metadata_only && accept.prefers_protobuf {
+        Form::UntypedMetadata
     } else if accept.metadata_only {
         Form::Metadata
     } else {

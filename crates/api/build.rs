@@ -95,7 +95,8 @@ impl<'a> Schema<'a> {
         Ok(schema)
     }
 
-    /// The Rust name of each type that gets a view. A name that an earlier group also uses gets its group as a prefix.
+    /// The Rust name of each type that gets a view. A name that an earlier group also uses gets its group as a prefix,
+    /// unless it is that of a kind.
     fn rust_names(&self) -> Result<BTreeMap<&'a str, String>, String> {
         let mut names = BTreeMap::new();
         let mut pending = [&self.kinds[..], &self.views].concat();
@@ -107,7 +108,7 @@ impl<'a> Schema<'a> {
 
             let exists_in_group =
                 |other: &str| self.types.contains_key(format!("{other}.v1.{short_name}").as_str());
-            let collides = (group != "core" && exists_in_group("core"))
+            let collides = (group != "core" && exists_in_group("core") && !self.kinds.contains(&name))
                 || (group == "flowcontrol" && exists_in_group("rbac"))
                 || (group == "apiextensions" && exists_in_group("admissionregistration"));
             let prefix = if collides { group[..1].to_uppercase() + &group[1..] } else { String::new() };

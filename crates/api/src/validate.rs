@@ -7,6 +7,7 @@ pub mod cron_job;
 pub mod csi;
 pub mod data;
 pub mod disruption_budget;
+pub mod dynamic_resources;
 pub mod endpoints;
 pub(crate) mod event;
 mod fields;

@@ -131,6 +131,16 @@ pub const DISK_CONDITIONS: Version = RELEASE_0_4;
 pub const CDI_DEVICES: Version = RELEASE_0_4;
 /// The leader reboots nodes.
 pub const REBOOTS: Version = RELEASE_0_4;
+/// Gateways with an address of their own, and BackendTLSPolicies.
+pub const GATEWAY_ADDRESSES: Version = RELEASE_0_4;
+/// An Ingress lends a path of its hosts to another namespace. An older proxy would not limit the borrower to it.
+pub const LENT_PATHS: Version = RELEASE_0_4;
+/// External account binding, and the other settings of an ACME account.
+pub const ACME_ACCOUNT_SETTINGS: Version = RELEASE_0_4;
+/// The scopes of an OpenID Connect provider are stored with its keys.
+pub const PROVIDER_SCOPES: Version = RELEASE_0_4;
+/// The kinds of `resource.k8s.io`, and the `not-ready` taint, which an earlier leader would not remove.
+pub const OTHER_SCHEDULERS: Version = RELEASE_0_4;
 
 #[cfg(test)]
 mod tests {

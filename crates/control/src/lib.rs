@@ -31,6 +31,7 @@ pub mod features;
 pub mod fencing;
 pub mod forecast;
 mod garbage;
+pub mod gateway_addresses;
 pub mod health;
 pub mod ingress_hosts;
 pub mod ingresses;
@@ -77,9 +78,11 @@ use raft_store::{Change, Entry, Version, View};
 pub use draft::{Batch, BatchResult};
 pub use job::markers as job_tracking;
 pub use nodes::has_started_container;
+pub use pod::other_scheduler;
 pub use removal::held_health_check_port;
 pub use step::{EventRecord, Now};
 pub use volumes::class::LOCAL_PATH;
+pub use volumes::other_schedulers::binding_obstacle;
 pub use volumes::{class, directory, moves, provisioning_error, tentative};
 
 use admission::tickets::Admissions;
@@ -346,7 +349,11 @@ impl Control {
         match work {
             Work::Quota(namespace) => quota::reconcile(&cx, namespace),
             Work::Replication(key) => vec![volumes::replicated::reconcile(&cx, key)],
-            Work::Node(name) => nodes::reconcile(&cx, name, replacement::permits_eviction),
+            Work::Node(name) => {
+                let mut steps = nodes::reconcile(&cx, name, replacement::permits_eviction);
+                nodes::readiness_taint::update(&cx, name, &mut steps);
+                steps
+            }
             Work::Deployment(key) => vec![deployment::reconcile(&cx, key)],
             Work::ReplicaSet(key) => vec![replica_set::reconcile(&cx, key)],
             Work::StatefulSet(key) => vec![stateful_set::reconcile(&cx, key)],

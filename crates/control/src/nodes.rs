@@ -7,6 +7,7 @@
 
 mod failover;
 mod grace;
+pub mod readiness_taint;
 mod replicated;
 mod unfit;
 mod unstarted;

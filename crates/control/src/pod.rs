@@ -104,6 +104,22 @@ pub struct PodInfo {
 /// The scheduler of pods without a `schedulerName`.
 pub const SCHEDULER: &str = "default-scheduler";
 
+/// The scheduler that a pod names, unless that is skein's own.
+pub fn other_scheduler(pod: &Object) -> Option<&str> {
+    match Pod::of(pod).spec().scheduler_name() {
+        "" | SCHEDULER => None,
+        name => Some(name),
+    }
+}
+
+/// Whether a pod is ready to be assigned, by a scheduler other than skein's own.
+pub fn awaits_other_scheduler((_, cached, pod): &crate::cache::PodRef<'_>) -> bool {
+    pod.node.is_empty()
+        && pod.is_active()
+        && pod.scheduling_class.is_none()
+        && Pod::of(cached.object()).spec().scheduling_gates().is_empty()
+}
+
 impl PodInfo {
     pub fn read(pod: &Object) -> PodInfo {
         let spec = Pod::of(pod).spec();

@@ -1,7 +1,7 @@
 //! The PersistentVolume controller: binds claims, sets phases and protects objects that are in use.
 //!
-//! `WaitForFirstConsumer` claims are bound together with their pod by [`crate::scheduler`]. A volume's
-//! directory is removed by the agent on its node.
+//! `WaitForFirstConsumer` claims are bound together with their pod by [`crate::scheduler`], or before it for
+//! [`other_schedulers`]. A volume's directory is removed by the agent on its node.
 
 pub mod anonymous;
 mod bind;
@@ -12,6 +12,7 @@ mod ephemeral;
 pub mod matching;
 pub mod moves;
 mod nfs;
+pub mod other_schedulers;
 mod placement;
 pub mod replicated;
 pub mod tentative;
@@ -34,6 +35,7 @@ use super::{garbage, removal};
 use binding::{Binding, CLAIM_PROTECTION, VOLUME_PROTECTION};
 use class::{Class, PendingEvent};
 use directory::DIRECTORY_FINALIZER;
+use other_schedulers::Selection;
 use replicated::{lifecycle, provisioning};
 
 /// The condition of a claim whose replicated volume cannot be created. It has the reason of the last event.
@@ -51,6 +53,8 @@ enum BindingState<'a> {
     Pending(PendingEvent),
     /// It cannot have two copies. Unlike `Pending`, this is reported whenever the reason changes.
     Blocked(PendingEvent),
+    /// Another scheduler must select a node again, for this reason.
+    Rejected(String),
 }
 
 /// Sets a claim's defaults and binds it, or completes its deletion.
@@ -81,6 +85,10 @@ pub fn reconcile_claim(cx: &Context<'_>, key: &ObjectKey) -> Step {
         conditions::remove(&mut claim, PROVISIONING_BLOCKED);
     }
 
+    if matches!(state, BindingState::Bound(..)) {
+        other_schedulers::mark_as_bound(cx, key, &mut claim);
+    }
+
     match state {
         BindingState::Bindable(planned_binding) => {
             planned_binding.write(&mut step);
@@ -107,6 +115,10 @@ pub fn reconcile_claim(cx: &Context<'_>, key: &ObjectKey) -> Step {
             } else if is_new {
                 step.record_event((cached.kind, &claim), reason, message);
             }
+        }
+        BindingState::Rejected(message) => {
+            other_schedulers::clear_selection(&mut claim);
+            step.warn((cached.kind, &claim), "ProvisioningFailed", message);
         }
         BindingState::Blocked(event) => {
             PersistentVolumeClaim::edit(&mut claim).status().phase().set(ClaimPhase::Pending);
@@ -156,7 +168,23 @@ fn binding_state<'a>(
     let class = Class::of(cx.cache, claim);
     let mut consumer_nodes = cx.cache.pods_claiming(key).map(|(_, _, pod)| pod.node.as_str());
     let tentative_node = if class.is_builtin_provisioner() { tentative::node(claim) } else { None };
-    let node = consumer_nodes.find(|node| !node.is_empty()).or(tentative_node);
+    let mut node = consumer_nodes.find(|node| !node.is_empty()).or(tentative_node);
+    if class.waits_for_consumer() && node.is_none() {
+        match other_schedulers::selection(cx, key, claim) {
+            Some(Selection::Volume(volume_key, volume)) => {
+                let planned = binding::bind_existing(cx, (key, claim), (volume_key, volume));
+                return BindingState::Bindable(Box::new(planned));
+            }
+            Some(Selection::Node(name)) => node = Some(name),
+            Some(Selection::Rejected(message)) => return BindingState::Rejected(message),
+            Some(Selection::Blocked(message)) => {
+                replicated::check_again(cx, replicated::RECHECK_INTERVAL, step);
+                return BindingState::Blocked(PendingEvent::warning("ProvisioningFailed", message));
+            }
+            None => {}
+        }
+    }
+
     if class.waits_for_consumer() && node.is_none() {
         if class.is_replicated()
             && matching::candidates(cx.cache, claim).is_empty()

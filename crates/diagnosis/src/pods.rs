@@ -2,6 +2,7 @@
 
 mod configuration;
 mod containers;
+mod other_schedulers;
 mod scheduling;
 
 use std::collections::BTreeMap;

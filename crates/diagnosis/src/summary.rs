@@ -110,7 +110,7 @@ pub(crate) fn is_unhealthy(pod: &Object) -> bool {
 
 fn symptom(pod: Pod<'_>) -> String {
     let status = pod.status();
-    let mut text = format!("{} {}", status.phase().as_str(), status.reason());
+    let mut text = format!("{} {} {}", status.phase().as_str(), status.reason(), pod.spec().scheduler_name());
 
     for condition in status.conditions().filter(|entry| entry.status() == ConditionStatus::False) {
         text.push_str(condition.message());

@@ -17,6 +17,7 @@ const RBAC: &str = ClusterRole::ID.group;
 
 const READ: &str = "get list watch";
 const WRITE: &str = "create delete deletecollection patch update";
+const READ_UPDATE: &str = "get list patch update watch";
 const READ_WRITE: &str = "create delete deletecollection get list patch update watch";
 
 /// Verbs, API group and resources. The group `/` stands for URL paths.
@@ -45,6 +46,7 @@ const VIEW: &[Row] = &[
     (READ, "networking.k8s.io", "ingresses ingresses/status networkpolicies"),
     (READ, "cert-manager.io", "certificates certificates/status issuers issuers/status"),
     (READ, "metrics.k8s.io", "pods"),
+    (READ, "resource.k8s.io", "resourceclaims resourceclaims/status resourceclaimtemplates"),
 ];
 
 /// Endpoints are not writable: they could direct traffic to another namespace.
@@ -71,6 +73,7 @@ const EDIT: &[Row] = &[
     (WRITE, "policy", "poddisruptionbudgets"),
     (WRITE, "networking.k8s.io", "ingresses networkpolicies"),
     (READ_WRITE, "coordination.k8s.io", "leases"),
+    (WRITE, "resource.k8s.io", "resourceclaims resourceclaimtemplates"),
 ];
 
 const ADMIN: &[Row] = &[
@@ -78,6 +81,29 @@ const ADMIN: &[Row] = &[
     (READ_WRITE, RBAC, "rolebindings roles"),
 ];
 const EVERYTHING: &[Row] = &[("*", "*", "*"), ("*", "/", "*")];
+
+/// What kube-scheduler needs, apart from its own lease and the binding of volumes.
+const SCHEDULER: &[Row] = &[
+    (
+        READ,
+        "",
+        "namespaces nodes persistentvolumeclaims persistentvolumes pods replicationcontrollers services",
+    ),
+    (READ, "apps", "replicasets statefulsets"),
+    (READ, "policy", "poddisruptionbudgets"),
+    (READ, "storage.k8s.io", "csidrivers csinodes csistoragecapacities volumeattachments"),
+    (READ, "resource.k8s.io", "deviceclasses resourceslices"),
+    (READ_UPDATE, "resource.k8s.io", "resourceclaims resourceclaims/status"),
+    ("create", "", "bindings pods/binding"),
+    ("delete", "", "pods"),
+    ("patch update", "", "pods/status"),
+    ("update", "", "pods/finalizers"),
+    ("create patch update", "", "events"),
+    ("create patch update", "events.k8s.io", "events"),
+    ("create", "coordination.k8s.io", "leases"),
+    ("create", "authentication.k8s.io", "tokenreviews"),
+    ("create", "authorization.k8s.io", "subjectaccessreviews"),
+];
 
 /// The other cluster roles: name, the groups that it is bound to, and rules.
 const ROLES: &[(&str, &[&str], &[Row])] = &[
@@ -123,6 +149,14 @@ const ROLES: &[(&str, &[&str], &[Row])] = &[
         &[
             ("create", "authentication.k8s.io", "tokenreviews"),
             ("create", "authorization.k8s.io", "subjectaccessreviews"),
+        ],
+    ),
+    (
+        "system:volume-scheduler",
+        &[],
+        &[
+            (READ_UPDATE, "", "persistentvolumeclaims persistentvolumes"),
+            (READ, "storage.k8s.io", "storageclasses"),
         ],
     ),
     ("skein:discovery", &[AUTHENTICATED], &[("get", "/", "/skein/v1/registry")]),
@@ -214,6 +248,14 @@ pub fn default_objects() -> Vec<(&'static Kind, Object)> {
         let name = format!("system:certificates.k8s.io:{signer}-approver");
         objects.push(object(ClusterRole::KIND, &name, json!({"rules": approver})));
     }
+
+    let mut scheduler = rules(&[("get list update watch", "coordination.k8s.io", "leases")]);
+    for rule in &mut scheduler {
+        rule.resource_names = vec!["kube-scheduler".into()];
+    }
+
+    scheduler.extend(rules(SCHEDULER));
+    objects.push(object(ClusterRole::KIND, "system:kube-scheduler", json!({"rules": scheduler})));
 
     // Charts of API extensions and metrics proxies bind this role.
     let mut reader = rules(&[(READ, "", "configmaps")]);

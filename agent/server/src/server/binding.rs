@@ -1,13 +1,16 @@
 //! The pod `binding` subresource, through which another scheduler assigns a pod to a node.
 
+use agent_cluster::store;
 use agent_objects::objects::Objects;
 use api::Object;
 use api::document::Document;
 use api::errors::{ApiError, Cause};
-use api::typed::{Binding, Pod};
+use api::typed::{Binding, PersistentVolume, PersistentVolumeClaim, Pod};
 use api::webhooks::Operation;
+use control::directory::claim_name;
 use hyper::Request;
 use hyper::body::Incoming;
+use raft_store::View;
 use serde_json::json;
 
 use super::connect;
@@ -34,7 +37,8 @@ pub async fn handle(objects: &Objects, resource: &Resource, request: Request<Inc
     // Admission has seen the Binding. The pod's update is the agent's own, so it copies nothing but the node.
     let binding = Binding::of(&body);
     let agent = Objects { caller: None, manager: None, ..objects.clone() };
-    let bound_pod = agent.change(pod, options, |current| assign(current, binding)).await?;
+    let bound_pod =
+        agent.change(pod, options, |current| assign(&objects.store.view(), current, binding)).await?;
 
     let mut annotations = binding.metadata().annotations().iter();
     let warning = annotations
@@ -68,7 +72,7 @@ fn check(body: &Object, pod_name: &str) -> Result<(), ApiError> {
     })
 }
 
-fn assign(pod: &Object, binding: Binding<'_>) -> Result<Object, ApiError> {
+fn assign(view: &View, pod: &Object, binding: Binding<'_>) -> Result<Object, ApiError> {
     let spec = Pod::of(pod).spec();
     let uid = binding.metadata().uid();
     let version = binding.metadata().resource_version();
@@ -83,6 +87,8 @@ fn assign(pod: &Object, binding: Binding<'_>) -> Result<Object, ApiError> {
         format!("the pod is already assigned to node {:?}", spec.node_name())
     } else if !spec.scheduling_gates().is_empty() {
         "the pod has scheduling gates".into()
+    } else if let Some(obstacle) = volume_obstacle(view, pod, binding.target().name()) {
+        obstacle
     } else {
         // Without a version, the write is planned again after a concurrent change.
         let mut bound_pod = pod.clone().without_resource_version();
@@ -91,4 +97,14 @@ fn assign(pod: &Object, binding: Binding<'_>) -> Result<Object, ApiError> {
     };
 
     Err(ApiError::Conflict { resource: "pods/binding".into(), name: pod.name().into(), why })
+}
+
+fn volume_obstacle(view: &View, pod: &Object, node: &str) -> Option<String> {
+    Pod::of(pod).spec().volumes().find_map(|source| {
+        let name = claim_name(pod, source.json())?;
+        let claim = store::get(view, PersistentVolumeClaim::KIND, pod.namespace(), &name)?;
+        let volume_name = PersistentVolumeClaim::of(&claim).spec().volume_name();
+
+        control::binding_obstacle(&store::get(view, PersistentVolume::KIND, "", volume_name)?, node)
+    })
 }

@@ -23,7 +23,7 @@ const REFRESH_MS = 10_000;
 const BUILT_IN = new RegExp(
   String.raw`^(skein\.dev|(admissionregistration|apiextensions|apiregistration|authentication|authorization|` +
     String.raw`certificates|coordination|discovery|events|flowcontrol\.apiserver|metrics|networking|node|` +
-    String.raw`rbac\.authorization|scheduling|storage)\.k8s\.io)$`,
+    String.raw`rbac\.authorization|resource|scheduling|storage)\.k8s\.io)$`,
 );
 /** The console's server does not forward users, which hold the hashes of passwords. */
 const NOT_FORWARDED = "users.skein.dev";

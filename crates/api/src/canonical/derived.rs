@@ -60,6 +60,12 @@ pub fn fill(type_name: &str, map: &mut Fields) {
             }
         }
         "autoscaling.v2.HorizontalPodAutoscalerBehavior" => default_scaling_behavior(map),
+        "resource.v1.ExactDeviceRequest" | "resource.v1.DeviceSubRequest"
+            if map.get("allocationMode").is_none_or(|mode| mode == "ExactCount") =>
+        {
+            set_default(map, "count", 1);
+        }
+        "resource.v1.ResourcePool" => set_default(map, "generation", 0),
         _ => {}
     }
 }

@@ -40,7 +40,7 @@ pub(super) const BASE: Kind = Kind {
 };
 
 /// All kinds of stored objects, core group first.
-pub static KINDS: [Kind; 62] = [
+pub static KINDS: [Kind; 66] = [
     Kind {
         kind: "Namespace",
         plural: "namespaces",
@@ -550,6 +550,10 @@ pub static KINDS: [Kind; 62] = [
     inert::ATTRIBUTES_CLASS,
     inert::SERVICE_CIDR,
     inert::IP_ADDRESS,
+    inert::DEVICE_CLASS,
+    inert::RESOURCE_CLAIM,
+    inert::RESOURCE_CLAIM_TEMPLATE,
+    inert::RESOURCE_SLICE,
     skein::CLUSTER_ISSUER,
     skein::ISSUER,
     skein::CERTIFICATE,

@@ -7,8 +7,8 @@ use super::{AGE, NAME, age_cell, column, flag, join, number, or_none};
 use crate::kind::Column;
 use crate::object::Object;
 use crate::typed::{
-    CSINode, FlowSchema, IPAddress, PriorityLevelConfiguration, ServiceCIDR, VolumeAttachment,
-    VolumeAttributesClass,
+    CSINode, FlowSchema, IPAddress, PriorityLevelConfiguration, ResourceClaim, ResourceSlice, ServiceCIDR,
+    VolumeAttachment, VolumeAttributesClass,
 };
 
 // A CSIStorageCapacity has no columns of its own.
@@ -44,6 +44,9 @@ pub const VOLUME_ATTACHMENT: &[Column] = &[
 pub const ATTRIBUTES_CLASS: &[Column] = &[NAME, column("DriverName"), AGE];
 pub const SERVICE_CIDR: &[Column] = &[NAME, column("CIDRs"), AGE];
 pub const IP_ADDRESS: &[Column] = &[NAME, column("ParentRef")];
+pub const DYNAMIC_RESOURCE: &[Column] = &[NAME, AGE];
+pub const RESOURCE_CLAIM: &[Column] = &[NAME, column("State"), AGE];
+pub const RESOURCE_SLICE: &[Column] = &[NAME, column("Node"), column("Driver"), column("Pool"), AGE];
 
 pub fn flow_schema(object: &Object, now: Timestamp) -> Vec<Value> {
     let schema = FlowSchema::of(object);
@@ -115,4 +118,30 @@ pub fn ip_address(object: &Object, _now: Timestamp) -> Vec<Value> {
     path.retain(|part| !part.is_empty());
 
     vec![json!(object.name()), or_none(path.join("/"))]
+}
+
+pub fn resource_claim(object: &Object, now: Timestamp) -> Vec<Value> {
+    let status = ResourceClaim::of(object).status();
+    let states = [
+        ("deleted", object.is_deleting()),
+        ("pending", !status.allocation().exists() && !object.is_deleting()),
+        ("allocated", status.allocation().exists()),
+        ("reserved", !status.reserved_for().is_empty()),
+    ];
+    let states: Vec<&str> =
+        states.into_iter().filter(|(_, applies)| *applies).map(|(name, _)| name).collect();
+
+    vec![json!(object.name()), json!(states.join(",")), age_cell(object, now)]
+}
+
+pub fn resource_slice(object: &Object, now: Timestamp) -> Vec<Value> {
+    let spec = ResourceSlice::of(object).spec();
+
+    vec![
+        json!(object.name()),
+        json!(spec.node_name().unwrap_or("")),
+        json!(spec.driver()),
+        json!(spec.pool().name()),
+        age_cell(object, now),
+    ]
 }

@@ -16,7 +16,7 @@ const MAX_DRIVER_NAME_BYTES: usize = 63;
 const MAX_NODE_ID_BYTES: usize = 256;
 const MAX_PARAMETERS: usize = 512;
 
-fn check_driver_name(at: &str, name: &str, causes: &mut Vec<Cause>) {
+pub(super) fn check_driver_name(at: &str, name: &str, causes: &mut Vec<Cause>) {
     let is_subdomain = names::problem(NameForm::Subdomain, &name.to_ascii_lowercase()).is_none();
     if !is_subdomain || name.len() > MAX_DRIVER_NAME_BYTES {
         let why = format!("must be a domain name of at most {MAX_DRIVER_NAME_BYTES} characters");

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use api::replication::{Record, Request};
+use api::replication::Record;
 use api::typed::{AccessMode, PersistentVolume, PersistentVolumeClaim, Pod};
 use api::{Object, tmpfs};
 
@@ -20,6 +20,7 @@ use crate::volumes::directory::{self, claim_name};
 use crate::volumes::matching;
 use crate::volumes::replicated::inventory::{self, Inventory, Preferences};
 use crate::volumes::replicated::provisioning::{self, NewVolume};
+use crate::volumes::replicated::users::next_primary;
 
 /// The claims of one pod.
 #[derive(Default)]
@@ -295,12 +296,6 @@ fn replication_hint(claim: &str, record: &Record) -> String {
         "The data of persistentvolumeclaim \"{claim}\" is on node {primary}. While no other pod uses it, the pod can \
          also start with the copy on {secondary}{condition}."
     )
-}
-
-/// The node that is about to become the primary of a replicated volume.
-fn next_primary(volume: &Object) -> Option<String> {
-    let record = Record::of(volume)?;
-    matches!(record.request, Some(Request::Handover | Request::Takeover)).then_some(record.secondary.node)
 }
 
 /// The best volume for a node that no other claim of the pod has taken.

@@ -13,6 +13,7 @@ use super::devices;
 use crate::cache::{Cached, Load};
 use crate::key::ObjectKey;
 use crate::node::NodeSummary;
+use crate::nodes::readiness_taint;
 use crate::pod::PodInfo;
 use crate::volumes::directory::VOLUMES_DIR_ANNOTATION;
 
@@ -123,6 +124,7 @@ impl<'a> NodeInfo<'a> {
         Node::of(self.object)
             .spec()
             .taints()
+            .filter(|taint| !readiness_taint::is_own(*taint))
             .filter(|taint| effects.contains(&taint.effect()) && !is_tolerated(pod, *taint))
     }
 

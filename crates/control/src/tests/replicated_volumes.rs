@@ -2,6 +2,7 @@
 
 mod failover;
 mod moves;
+mod other_schedulers;
 mod provisioning;
 
 use api::Object;

@@ -25,7 +25,7 @@ use crate::step::{Context, Step};
 use group::Group;
 
 /// The interval between checks of a volume that waits for something that does not queue it.
-const RECHECK_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
+pub(super) const RECHECK_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
 
 /// Updates the records of a volume and of those that are mounted together with it.
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
@@ -63,7 +63,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
 }
 
 /// Reconciles again at the next multiple of the interval, so that repeated calls share one timer.
-fn check_again(cx: &Context<'_>, interval: SignedDuration, step: &mut Step) {
+pub(super) fn check_again(cx: &Context<'_>, interval: SignedDuration, step: &mut Step) {
     let seconds = interval.as_secs();
     if let Ok(at) = Timestamp::from_second((cx.now.wall.as_second() / seconds + 1) * seconds) {
         step.wake_at(at);

@@ -68,6 +68,7 @@ pub fn confirmed(claim: &Object) -> Object {
 /// The claim as it was before it was bound.
 pub fn released(claim: &Object) -> Object {
     let mut claim = confirmed(claim);
+    super::other_schedulers::clear_selection(&mut claim);
     PersistentVolumeClaim::edit(&mut claim).spec().volume_name().remove();
     PersistentVolumeClaim::edit(&mut claim).status().set_json(json!({"phase": "Pending"}));
     claim

@@ -9,6 +9,7 @@ use api::skein_v1::Health;
 use api::typed::ConditionStatus::False;
 use api::typed::{Node, NodeSelectorRequirement, Operator, Pod};
 
+use super::other_schedulers;
 use crate::finding::{Cause, listed};
 use crate::reader::{Reader, condition};
 use crate::{claims, nodes};
@@ -64,6 +65,15 @@ pub fn causes(reader: &Reader<'_>, pod: &Object, claim_causes: Vec<(String, Caus
         ];
     }
 
+    let failures =
+        claim_causes.iter().map(|(_, cause)| cause).filter(|cause| cause.health() == Health::Failing);
+    let failures: Vec<Cause> = failures.cloned().collect();
+
+    // Another scheduler may wait for a claim without reporting that.
+    if let Some(cause) = other_schedulers::cause(reader, pod) {
+        return if failures.is_empty() { vec![cause] } else { failures };
+    }
+
     let Some(verdict) = condition(pod, "PodScheduled", False).map(|entry| entry.message()) else {
         return vec![Cause::progressing("Scheduling", "The pod is waiting for the scheduler")];
     };
@@ -74,9 +84,6 @@ pub fn causes(reader: &Reader<'_>, pod: &Object, claim_causes: Vec<(String, Caus
         )];
     }
 
-    let failures =
-        claim_causes.iter().map(|(_, cause)| cause).filter(|cause| cause.health() == Health::Failing);
-    let failures: Vec<Cause> = failures.cloned().collect();
     if !failures.is_empty() {
         return failures;
     }
@@ -180,7 +187,12 @@ fn from_verdict(pod: &Object, verdict: &str) -> Cause {
         String::new()
     };
 
-    Cause::failing(reason, &format!("The pod fits on no node. {verdict}{requirement}")).remedy(remedy)
+    let summary = match control::other_scheduler(pod) {
+        Some(name) => format!("The scheduler {name} has found no node for the pod"),
+        None => "The pod fits on no node".into(),
+    };
+
+    Cause::failing(reason, &format!("{summary}. {verdict}{requirement}")).remedy(remedy)
 }
 
 fn required_rules(pod: &Object) -> impl Iterator<Item = NodeSelectorRequirement<'_>> {

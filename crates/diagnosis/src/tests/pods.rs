@@ -213,6 +213,21 @@ fn restored_volume_is_degraded_until_it_is_replicated() {
 }
 
 #[test]
+fn stack_mount_is_degraded_until_it_is_copied() {
+    let claim = "PersistentVolumeClaim/data";
+    let mut cluster = Cluster::site();
+    cluster.mount_volume_on("host1");
+    cluster
+        .object(claim)
+        .set_annotation(api::bind::origin::ANNOTATION, r#"{"node": "host1", "path": "/srv/a"}"#);
+    assert_eq!(cluster.diagnose(claim).health, Healthy);
+
+    cluster.object(claim).set_annotation(api::bind::ANNOTATION, "/srv/a");
+    assert_eq!(cluster.diagnose("Deployment/web").health, Healthy);
+    cluster.expect(claim, Degraded, "MountNotReplicated", "still the directory /srv/a");
+}
+
+#[test]
 fn unusable_replicated_volume_explains_its_pods() {
     let mut cluster = Cluster::site();
     cluster.mount_volume_on("host1");
@@ -437,4 +452,27 @@ fn paused_container_is_not_called_running() {
 
         assert_eq!(cluster.diagnose("Pod/web-1").summary, summary);
     }
+}
+
+#[test]
+fn another_scheduler_that_does_not_schedule_is_named() {
+    let mut cluster = Cluster::site();
+    cluster.unschedule("2 Insufficient cpu.");
+    cluster.set("Pod/web-1", "spec.schedulerName", json!("second"));
+    cluster.expect_outage("InsufficientResources", "scheduler second has found no node");
+
+    cluster.set("Pod/web-1", "status", json!({"phase": "Pending"}));
+    cluster.set("Pod/web-1", "metadata.creationTimestamp", json!(JUST_NOW));
+    cluster.expect("Pod/web-1", Progressing, "Scheduling", "the scheduler second");
+
+    cluster.set("Pod/web-1", "metadata.creationTimestamp", json!(AN_HOUR_AGO));
+    cluster.expect_outage("SchedulerNotWorking", "scheduler second has not assigned");
+    assert!(cluster.problems().iter().any(|problem| problem == "Deployment/web SchedulerNotWorking"));
+
+    let error = condition("PodScheduled", "False", "SchedulerError", "binding is forbidden");
+    cluster.set("Pod/web-1", "status.conditions", json!([error]));
+    cluster.expect_outage("SchedulerNotWorking", "binding is forbidden");
+
+    cluster.mount_claim();
+    cluster.expect_outage("MissingClaim", "data");
 }

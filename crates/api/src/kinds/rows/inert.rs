@@ -119,3 +119,54 @@ pub(super) const IP_ADDRESS: Kind = Kind {
     validate_update: validate::service_ranges::check_address_update,
     ..INERT
 };
+
+const DYNAMIC_RESOURCE: Kind = Kind { group: "resource.k8s.io", columns: inert::DYNAMIC_RESOURCE, ..INERT };
+
+pub(super) const DEVICE_CLASS: Kind = Kind {
+    kind: "DeviceClass",
+    plural: "deviceclasses",
+    singular: "deviceclass",
+    type_name: "resource.v1.DeviceClass",
+    counts_generation: true,
+    validate: validate::dynamic_resources::check_class,
+    ..DYNAMIC_RESOURCE
+};
+
+pub(super) const RESOURCE_CLAIM: Kind = Kind {
+    kind: "ResourceClaim",
+    plural: "resourceclaims",
+    singular: "resourceclaim",
+    type_name: "resource.v1.ResourceClaim",
+    namespaced: true,
+    subresources: &["status"],
+    columns: inert::RESOURCE_CLAIM,
+    cells: inert::resource_claim,
+    validate: validate::dynamic_resources::check_claim,
+    validate_update: |old, new| validate::immutable_fields(old, new, &["spec"]),
+    ..DYNAMIC_RESOURCE
+};
+
+pub(super) const RESOURCE_CLAIM_TEMPLATE: Kind = Kind {
+    kind: "ResourceClaimTemplate",
+    plural: "resourceclaimtemplates",
+    singular: "resourceclaimtemplate",
+    type_name: "resource.v1.ResourceClaimTemplate",
+    namespaced: true,
+    validate: validate::dynamic_resources::check_template,
+    validate_update: |old, new| validate::immutable_fields(old, new, &["spec"]),
+    ..DYNAMIC_RESOURCE
+};
+
+pub(super) const RESOURCE_SLICE: Kind = Kind {
+    kind: "ResourceSlice",
+    plural: "resourceslices",
+    singular: "resourceslice",
+    type_name: "resource.v1.ResourceSlice",
+    selectable_fields: &["spec.driver", "spec.nodeName"],
+    counts_generation: true,
+    columns: inert::RESOURCE_SLICE,
+    cells: inert::resource_slice,
+    validate: validate::dynamic_resources::check_slice,
+    validate_update: validate::dynamic_resources::check_slice_update,
+    ..DYNAMIC_RESOURCE
+};

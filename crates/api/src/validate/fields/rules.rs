@@ -244,6 +244,22 @@ const RULES: &[(&[&str], Rule)] = &[
         SUBDOMAIN,
     ),
     (&["ServiceBackendPort.name"], PORT_NAME),
+    // Dynamic resource allocation.
+    (&["Device.name", "DeviceRequest.name", "DeviceSubRequest.name"], LABEL),
+    (
+        &[
+            "ExactDeviceRequest.deviceClassName",
+            "DeviceSubRequest.deviceClassName",
+            "ResourceSliceSpec.nodeName",
+        ],
+        SUBDOMAIN,
+    ),
+    (
+        &["ExactDeviceRequest.allocationMode", "DeviceSubRequest.allocationMode"],
+        OneOf(&["All", "ExactCount"]),
+    ),
+    (&["ExactDeviceRequest.count", "DeviceSubRequest.count", "ResourcePool.resourceSliceCount"], AtLeast(1)),
+    (&["ResourcePool.generation"], AtLeast(0)),
 ];
 
 /// `type_name` is the schema's name, such as `core.v1.PodSpec`.

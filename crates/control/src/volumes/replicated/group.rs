@@ -8,6 +8,7 @@ use super::users;
 use crate::cache::{Cached, PodRef};
 use crate::key::ObjectKey;
 use crate::nodes;
+use crate::pod::awaits_other_scheduler;
 use crate::step::{Context, Step};
 
 /// One volume of a group.
@@ -88,7 +89,7 @@ pub struct Group<'a> {
     pub volumes: Vec<Volume<'a>>,
     /// The pods that have a node, including terminating ones.
     pub scheduled_pods: Vec<PodRef<'a>>,
-    /// The pods that wait for the scheduler.
+    /// The pods that wait for a scheduler.
     pub pending_pods: Vec<PodRef<'a>>,
 }
 
@@ -119,7 +120,7 @@ impl<'a> Group<'a> {
             pending_pods: pods
                 .values()
                 .copied()
-                .filter(|(_, _, pod)| pod.scheduling_class.is_some())
+                .filter(|pod| pod.2.scheduling_class.is_some() || awaits_other_scheduler(pod))
                 .collect(),
         }
     }

@@ -1,7 +1,7 @@
 //! Finds the claim and the pods of a replicated volume, and the replicated volumes of a pod.
 
 use api::Object;
-use api::replication::Record;
+use api::replication::{Record, Request};
 use api::typed::{PersistentVolume, PersistentVolumeClaim};
 
 use crate::cache::{Cache, Cached, PodRef};
@@ -25,6 +25,12 @@ pub fn pods_of<'a>(cache: &'a Cache, volume: &Object) -> Vec<PodRef<'a>> {
     let Some((claim, _)) = claim_of(cache, volume) else { return Vec::new() };
 
     cache.pods_claiming(&claim).filter(|(_, _, pod)| !pod.is_terminated()).collect()
+}
+
+/// The node that is about to become the primary of a volume, and so the only one for its pods.
+pub fn next_primary(volume: &Object) -> Option<String> {
+    let record = Record::of(volume)?;
+    matches!(record.request, Some(Request::Handover | Request::Takeover)).then_some(record.secondary.node)
 }
 
 /// The replicated volumes that a pod mounts.

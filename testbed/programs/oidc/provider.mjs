@@ -17,6 +17,13 @@ const ACCOUNTS = {
   bob: { email: "bob@example.org", email_verified: true, groups: [] },
   unverified: { email: "ann@example.org", email_verified: false },
   pretender: { email: "skein-admin", email_verified: true, groups: ["system:masters"] },
+  seller: { email: "sam@example.org", groups: ["developers", "Sales "] },
+  joiner: {
+    email: "joe@example.org",
+    _claim_names: { groups: "directory" },
+    _claim_sources: { directory: { endpoint: `https://${address}:8443/groups` } },
+  },
+  nameless: {},
 };
 
 // The algorithm of each client's ID tokens. Those of `brief` expire after a second.
@@ -47,7 +54,7 @@ function keysOf(generation) {
 // Grants every scope, so that no consent page appears.
 async function grantAll({ oidc }) {
   const grant = new oidc.provider.Grant({ clientId: oidc.client.clientId, accountId: oidc.session.accountId });
-  grant.addOIDCScope("openid email");
+  grant.addOIDCScope("openid email groups");
   await grant.save();
   return grant;
 }
@@ -63,7 +70,7 @@ function serve(port) {
     })),
     jwks: { keys: generations.flatMap(keysOf) },
     enabledJWA: { idTokenSigningAlgValues: [...new Set(Object.values(CLIENTS))] },
-    claims: { openid: ["sub", "groups"], email: ["email", "email_verified"] },
+    claims: { openid: ["sub"], groups: ["groups"], email: ["email", "email_verified"] },
     conformIdTokenClaims: false,
     features: { devInteractions: { enabled: false } },
     findAccount: (_, id) => ({ accountId: id, claims: () => ({ sub: id, ...ACCOUNTS[id] }) }),

@@ -16,6 +16,7 @@
 pub mod configuration;
 mod crypto;
 pub mod keys;
+pub mod recent;
 pub mod refresh;
 pub mod verify;
 
@@ -24,6 +25,8 @@ use std::sync::Arc;
 
 use agent_cluster::clock;
 use agent_cluster::store::{Store, read_json};
+use api::skein_v1::TokenProblem;
+use control::features;
 use jsonwebtoken::jwk::Jwk;
 use parking_lot::Mutex;
 use raft_store::{Revision, View};
@@ -49,9 +52,23 @@ pub struct Settings {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Provider {
     pub keys: Vec<Jwk>,
+    /// Those of its `scopes_supported` that a client may need.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub scopes: Vec<String>,
     /// Why the keys cannot be refreshed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+}
+
+impl Provider {
+    /// Without what an older node would drop when it refreshes the keys.
+    pub fn storable(mut self, view: &View) -> Provider {
+        if view.version() < features::PROVIDER_SCOPES {
+            self.scopes.clear();
+        }
+
+        self
+    }
 }
 
 impl Settings {
@@ -88,8 +105,33 @@ impl Oidc {
     pub async fn verify(&self, text: &str) -> Option<Result<User, Rejection>> {
         let settings = self.settings(&self.store.view())?;
         let token = Token::read(text)?;
+        let (authenticator, _) = settings.find(token.issuer())?;
+        let result = self.verify_with_current_keys(&token, &settings).await?;
 
-        let result = settings.verify(&token)?;
+        let message = match &result {
+            Ok(_) => token.lost_groups(authenticator).map(|loss| loss.to_string()),
+            Err(rejection) => Some(rejection.with_advice()),
+        };
+        if let Some(message) = message {
+            let issuer = authenticator.issuer.url.clone();
+            recent::record(TokenProblem {
+                issuer,
+                is_rejected: result.is_err(),
+                message,
+                count: 1,
+                age_seconds: 0,
+            });
+        }
+
+        Some(result)
+    }
+
+    async fn verify_with_current_keys(
+        &self,
+        token: &Token<'_>,
+        settings: &Settings,
+    ) -> Option<Result<User, Rejection>> {
+        let result = settings.verify(token)?;
         if result != Err(Rejection::Signature) {
             return Some(result);
         }
@@ -98,13 +140,13 @@ impl Oidc {
         let Some(view) = self.store.linearizable_view().await else {
             return Some(Err(Rejection::Unconfirmed));
         };
-        let result = self.settings(&view)?.verify(&token)?;
+        let result = self.settings(&view)?.verify(token)?;
         if result != Err(Rejection::Signature) {
             return Some(result);
         }
 
         self.refresher.refresh_unless_recent(token.issuer()).await;
-        self.settings(&self.store.view())?.verify(&token)
+        self.settings(&self.store.view())?.verify(token)
     }
 
     fn settings(&self, view: &View) -> Option<Arc<Settings>> {

@@ -234,6 +234,9 @@ async fn handle(
         Request::Listeners { uids } => {
             Response::Listeners(agent_operations::problems::listeners::read_local(&peers.runtime, uids).await)
         }
+        Request::Report(path) if path == skein_api::authentication::REPORT_PATH => {
+            skein_api::authentication::local_report()
+        }
         Request::Report(path) => peers.monitor.handle(&path).await,
         Request::NodeUsage => Response::Usage(skein_api::machine_usage::local_usage()),
         Request::CheckNetwork { revision } => Response::Differences(

@@ -2,7 +2,7 @@
 //! exec. The routes and bodies are defined in [`api::skein_v1`].
 
 mod api_address;
-mod authentication;
+pub mod authentication;
 pub mod backups;
 pub(crate) mod build;
 mod cluster_document;
@@ -246,7 +246,7 @@ async fn dispatch(
         Endpoint::RevokeCredential(id) => credentials::revoke(objects, id).await,
         Endpoint::AddUser => users::add(objects, request).await,
         Endpoint::SetPassword(user) => users::set_password(objects, user, request).await,
-        Endpoint::GetAuthentication => authentication::status(cluster).await,
+        Endpoint::GetAuthentication => authentication::status(cluster, query.is_true("recent")).await,
         Endpoint::SetAuthentication => authentication::set(cluster, request).await,
         Endpoint::DisableAuthentication => authentication::disable(cluster).await,
 

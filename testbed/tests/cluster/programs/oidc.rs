@@ -95,7 +95,7 @@ fn sign_in_at(world: &World, host: usize, issuer: &str, client: &str, account: &
     let authority = STANDARD.encode(srv_file(world, 0, "ca.crt"));
     let line = format!(
         "LOGIN={account} /srv/kubectl-oidc_login --oidc-issuer-url={issuer} --oidc-client-id={client} \
-         --oidc-extra-scope=email --certificate-authority-data={authority}"
+         --oidc-extra-scope=email --oidc-extra-scope=groups --certificate-authority-data={authority}"
     );
 
     let credential: Value = serde_json::from_str(&sh(world, host, &line)).unwrap();
@@ -136,6 +136,7 @@ fn people_sign_in_through_key_rotation_and_an_outage() {
     kubeconfigs_run_their_plugins(world);
     wrong_tokens_are_rejected(world);
     claims_make_no_administrator(world);
+    status_lists_the_problems_of_tokens(world);
     let first_token = sign_in(world, "skein", "ann");
     drop(provider);
 
@@ -218,6 +219,9 @@ fn kubeconfigs_run_their_plugins(world: &World) {
     expect("LOGIN=ann PATH=/usr/local/bin $skein get configmaps", 1, "Install kubelogin");
     assert!(sh(world, 0, "cat /var/lib/skein/audit/*.log").contains("oidc:ann@example.org"));
 
+    expect("cat $KUBECONFIG", 0, "--oidc-extra-scope=offline_access");
+    expect_exit(world, 0, "skein kubeconfig --oidc --oidc-scope email | grep -c extra-scope", 0, "1");
+
     // The console acts with the kubeconfig's credential.
     let console =
         world.host(0).spawn(["sh", "-c", &format!("{AS_USER} LOGIN=ann exec $skein console")]).unwrap();
@@ -291,6 +295,22 @@ fn claims_make_no_administrator(world: &World) {
     assert_eq!(client.send("PUT", "/skein/v1/authentication", &configuration(world)).0, 403);
 }
 
+fn status_lists_the_problems_of_tokens(world: &World) {
+    for (account, code, problem) in [
+        ("seller", 200, "a group was skipped"),
+        ("joiner", 403, "_claim_names instead of groups"),
+        ("nameless", 401, r#"claim "email" is missing"#),
+        ("unverified", 401, "let the provider verify addresses"),
+    ] {
+        let mut client = ApiClient::new(world, 2, Some(&sign_in(world, "skein", account)));
+        assert_eq!(client.status("GET", "/api/v1/namespaces/default/configmaps"), code, "{account}");
+
+        let status = provider_state(world, 1);
+        assert!(status.contains(problem), "{status}");
+        assert!(!status.contains("example.org") && !status.contains("Sales"), "{status}");
+    }
+}
+
 fn unknown_keys_cause_few_fetches(world: &World, token: &str) {
     let fetches_before = key_fetches(world);
     let started = clock::now();
@@ -336,6 +356,10 @@ fn stored_keys_outlast_the_provider_and_the_leader(world: &World, token: &str) -
 
     world
         .until("the new leader reports the outage", || provider_state(world, survivors[0]).contains("stale"));
+
+    let output =
+        expect_exit(world, survivors[0], "skein cluster authentication status", 0, "another audience");
+    assert!(output.contains(&format!("not upgraded: {}", world.host(leader).name())), "{output}");
 
     let restarted = world.host(survivors[1]);
     let previous_agent = restarted.agent_pid().unwrap();

@@ -1,4 +1,4 @@
-//! Fetches a provider's public keys, by OpenID Connect Discovery.
+//! Fetches a provider's public keys and scopes, by OpenID Connect Discovery.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::configuration::Issuer;
-use super::crypto;
+use super::{Provider, crypto};
 
 /// The timeout for both requests together.
 pub const FETCH_TIMEOUT: Duration = Duration::from_secs(8);
@@ -17,6 +17,8 @@ const MAX_DOCUMENT_BYTES: u64 = 256 << 10;
 /// The limits on what is stored for one provider. A token without a key ID is checked against every key.
 const MAX_KEYS: usize = 32;
 const MAX_KEY_BYTES: usize = 2 << 10;
+/// The scopes that provide names, groups and refresh tokens.
+const USEFUL_SCOPES: [&str; 4] = ["email", "profile", "groups", "offline_access"];
 
 /// Why a provider's keys could not be fetched.
 #[derive(Debug, thiserror::Error)]
@@ -46,7 +48,7 @@ struct KeySet {
     keys: Vec<Value>,
 }
 
-pub async fn fetch(issuer: &Issuer) -> Result<Vec<Jwk>, FetchError> {
+pub async fn fetch(issuer: &Issuer) -> Result<Provider, FetchError> {
     let get = async |url: String| {
         let document = fetch_document(&url, issuer.authorities(), MAX_DOCUMENT_BYTES).await;
         document.map_err(|source| FetchError::Request { url, source })
@@ -55,7 +57,7 @@ pub async fn fetch(issuer: &Issuer) -> Result<Vec<Jwk>, FetchError> {
     let requests = async {
         let metadata = get(issuer.metadata_url()).await?;
         let key_set = get(key_set_url(&metadata, &issuer.url)?).await?;
-        signing_keys(&key_set)
+        signing_keys(&key_set).map(|keys| Provider { keys, scopes: scopes(&metadata), problem: None })
     };
     tokio::time::timeout(FETCH_TIMEOUT, requests).await.map_err(|_| FetchError::Timeout)?
 }
@@ -71,6 +73,18 @@ pub fn key_set_url(metadata: &[u8], issuer_url: &str) -> Result<String, FetchErr
     }
 
     Ok(jwks_uri)
+}
+
+/// The list is optional, so a malformed one counts as empty.
+pub fn scopes(metadata: &[u8]) -> Vec<String> {
+    let metadata: Value = serde_json::from_slice(metadata).unwrap_or_default();
+    let Some(supported) = metadata["scopes_supported"].as_array() else { return Vec::new() };
+
+    USEFUL_SCOPES
+        .into_iter()
+        .filter(|scope| supported.contains(&Value::from(*scope)))
+        .map(String::from)
+        .collect()
 }
 
 /// The keys of a set that can verify a token. They are sorted, so that a provider that shuffles them causes no write.

@@ -112,7 +112,7 @@ async fn refresh(store: &Store, issuer_url: &str) -> bool {
     let settings = Settings::from_view(&store.view());
     let Some((authenticator, before)) = settings.find(issuer_url) else { return true };
 
-    let outcome = keys::fetch(&authenticator.issuer).await;
+    let outcome = keys::fetch(&authenticator.issuer).await.map(|provider| provider.storable(&store.view()));
     if let Err(error) = &outcome {
         warn!(issuer = issuer_url, %error, "cannot refresh the provider's keys: the stored ones stay in use");
     }
@@ -138,7 +138,7 @@ pub(super) fn with_outcome(
     mut settings: Settings,
     issuer: &Issuer,
     keys_before: &[Jwk],
-    outcome: &Result<Vec<Jwk>, FetchError>,
+    outcome: &Result<Provider, FetchError>,
 ) -> Option<Settings> {
     let (authenticator, stored) = settings.find(&issuer.url)?;
 
@@ -148,10 +148,10 @@ pub(super) fn with_outcome(
     }
 
     let updated = match outcome {
-        Ok(keys) => Provider { keys: keys.clone(), problem: None },
+        Ok(provider) => provider.clone(),
         // An outage is written once, however its errors vary.
         Err(_) if stored.problem.is_some() => return None,
-        Err(error) => Provider { keys: stored.keys.clone(), problem: Some(error.to_string()) },
+        Err(error) => Provider { problem: Some(error.to_string()), ..stored.clone() },
     };
     if updated == *stored {
         return None;

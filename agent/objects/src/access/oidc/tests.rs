@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::keys::{FetchError, key_set_url, signing_keys};
 use super::refresh::with_outcome;
+use super::verify::LostGroups;
 use super::*;
 
 const URL: &str = "https://login.example";
@@ -270,21 +271,53 @@ fn refresh_writes_only_changes_and_keeps_the_keys_in_an_outage() {
     let configuration = Configuration::from_document(&document()).unwrap();
     let issuer = configuration.jwt[0].issuer.clone();
     let [old, new] = ["old", "new"].map(|id| key_set(&[Signer::new(id).jwk()]));
-    let providers = [(URL.into(), Provider { keys: old.clone(), problem: None })].into();
+    let fetched =
+        |keys: &[Jwk]| Provider { keys: keys.to_vec(), scopes: vec!["email".into()], problem: None };
+    let providers = [(URL.into(), fetched(&old))].into();
     let settings = Settings { configuration, providers };
     assert_eq!(serde_json::from_value::<Settings>(json!(settings)).unwrap(), settings);
 
-    assert_eq!(with_outcome(settings.clone(), &issuer, &old, &Ok(old.clone())), None);
+    assert_eq!(with_outcome(settings.clone(), &issuer, &old, &Ok(fetched(&old))), None);
 
     let in_outage = with_outcome(settings, &issuer, &old, &Err(FetchError::Timeout)).unwrap();
     assert!(in_outage.providers[URL].keys == old && in_outage.providers[URL].problem.is_some());
     assert_eq!(with_outcome(in_outage.clone(), &issuer, &old, &Err(FetchError::KeySet)), None);
 
-    let rotated = with_outcome(in_outage, &issuer, &old, &Ok(new.clone())).unwrap();
-    assert_eq!(rotated.providers[URL], Provider { keys: new.clone(), problem: None });
-    assert_eq!(with_outcome(rotated.clone(), &issuer, &old, &Ok(old.clone())), None, "a slow fetch");
+    let rotated = with_outcome(in_outage, &issuer, &old, &Ok(fetched(&new))).unwrap();
+    assert_eq!(rotated.providers[URL], fetched(&new));
+    assert_eq!(with_outcome(rotated.clone(), &issuer, &old, &Ok(fetched(&old))), None, "a slow fetch");
 
     let mut earlier_issuer = issuer;
     earlier_issuer.certificate_authority = "another".into();
-    assert_eq!(with_outcome(rotated, &earlier_issuer, &new, &Ok(old)), None);
+    assert_eq!(with_outcome(rotated, &earlier_issuer, &new, &Ok(fetched(&old))), None);
+}
+
+#[test]
+fn lost_groups_grant_nothing_and_are_reported() {
+    let signer = Signer::new("a");
+    let configuration = Configuration::from_document(&document()).unwrap();
+
+    for (patch, groups, loss) in [
+        (json!({"groups": []}), "", None),
+        (
+            json!({"groups": ["dev", "Sales ", "a\nb", "g".repeat(249)]}),
+            "oidc:dev",
+            Some(LostGroups::Skipped),
+        ),
+        (json!({"groups": null, "_claim_names": {"groups": "src1"}}), "", Some(LostGroups::Distributed)),
+        (json!({"groups": null}), "", Some(LostGroups::Absent)),
+    ] {
+        let token = signer.sign(&patch);
+        assert_eq!(verify(&[signer.jwk()], &token).unwrap().groups.join(","), groups);
+        assert_eq!(Token::read(&token).unwrap().lost_groups(&configuration.jwt[0]), loss);
+    }
+}
+
+#[test]
+fn only_useful_scopes_are_kept() {
+    assert_eq!(
+        keys::scopes(br#"{"scopes_supported": ["admin", "groups", 7, "email"]}"#),
+        ["email", "groups"]
+    );
+    assert!(keys::scopes(br#"{"scopes_supported": "email"}"#).is_empty());
 }

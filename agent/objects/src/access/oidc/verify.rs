@@ -35,6 +35,41 @@ pub enum Rejection {
     Unconfirmed,
 }
 
+impl Rejection {
+    /// For an administrator. It names only claims of the configuration or the standard, and no values.
+    pub fn with_advice(&self) -> String {
+        let advice = match self {
+            Rejection::Header => "let the provider sign with RS256, PS256, ES256 or EdDSA",
+            Rejection::Early => "check the provider's clock",
+            Rejection::Audience => "list the client ID in issuer.audiences",
+            Rejection::Claim(claim) if claim == "email_verified" => {
+                "let the provider verify addresses, or take the username from another claim"
+            }
+            Rejection::Claim(_) => "check the client's scopes, and what the provider puts in the ID token",
+            Rejection::Signature | Rejection::Expired | Rejection::Unconfirmed => return self.to_string(),
+        };
+
+        format!("{self}: {advice}")
+    }
+}
+
+/// Why the user of a valid token may lack groups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum LostGroups {
+    #[error(
+        "a group was skipped, because its name is too long or has surrounding spaces or control characters: rename it"
+    )]
+    Skipped,
+    #[error(
+        "the token has _claim_names instead of groups, so the user has none: let the provider send fewer groups"
+    )]
+    Distributed,
+    #[error(
+        "the token lacks the claim for groups: if the user has any, let the provider put them in the ID token"
+    )]
+    Absent,
+}
+
 /// A token whose claims are not trustworthy yet.
 pub struct Token<'a> {
     text: &'a str,
@@ -144,13 +179,34 @@ impl<'a> Token<'a> {
         Ok(user)
     }
 
-    fn groups(&self, PrefixedClaim { claim, prefix }: &PrefixedClaim) -> Result<Vec<String>, Rejection> {
-        match self.claim(claim) {
-            Value::Null => Ok(Vec::new()),
-            Value::Array(values) if values.len() <= MAX_GROUPS => {
-                values.iter().map(|value| name(claim, prefix, value)).collect()
-            }
-            value => Ok(vec![name(claim, prefix, value)?]),
+    fn groups(&self, mapping: &PrefixedClaim) -> Result<Vec<String>, Rejection> {
+        let values = self.values(&mapping.claim);
+        if values.len() > MAX_GROUPS {
+            return Err(Rejection::Claim(mapping.claim.clone()));
+        }
+
+        let kept = values.iter().filter(|value| !is_skipped_group(mapping, value));
+        kept.map(|value| name(&mapping.claim, &mapping.prefix, value)).collect()
+    }
+
+    /// For a token that has been verified.
+    pub fn lost_groups(&self, authenticator: &Authenticator) -> Option<LostGroups> {
+        let mapping = authenticator.claim_mappings.groups.as_ref()?;
+        if self.claim(&mapping.claim).is_null() {
+            let is_distributed = self.claim("_claim_names").get(&mapping.claim).is_some();
+            return Some(if is_distributed { LostGroups::Distributed } else { LostGroups::Absent });
+        }
+
+        let has_skipped = self.values(&mapping.claim).iter().any(|value| is_skipped_group(mapping, value));
+        has_skipped.then_some(LostGroups::Skipped)
+    }
+
+    /// A claim that is a list or a single value.
+    fn values(&self, name: &str) -> &[Value] {
+        match self.claim(name) {
+            Value::Null => &[],
+            Value::Array(values) => values,
+            value => std::slice::from_ref(value),
         }
     }
 
@@ -169,6 +225,12 @@ fn candidate(key: &Jwk, algorithm: Algorithm, key_id: Option<&str>) -> Option<De
     }
 
     DecodingKey::from_jwk(key).ok().filter(|key| key.family() == algorithm.family())
+}
+
+/// A group with an unusable name is left out, never trimmed into another. What is no name at all is still an error.
+fn is_skipped_group(mapping: &PrefixedClaim, value: &Value) -> bool {
+    value.as_str().is_some_and(|text| !text.is_empty())
+        && name(&mapping.claim, &mapping.prefix, value).is_err()
 }
 
 /// Names reach extension servers in HTTP headers, which would lose surrounding spaces and so yield another name.

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use api::skein_v1::{AuthenticationStatus, Endpoint, IssuerStatus};
+use api::skein_v1::{AuthenticationStatus, Endpoint, IssuerStatus, RecentTokens, TokenProblem};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
@@ -20,7 +20,7 @@ pub enum Authentication {
         /// An AuthenticationConfiguration, as for kube-apiserver; '-' reads it from standard input.
         file: PathBuf,
     },
-    /// Show the providers and their keys. With --output, print the configuration.
+    /// Show the providers, their keys, and why tokens were rejected lately. With --output, print the configuration.
     Status {
         #[command(flatten)]
         output: Output,
@@ -37,7 +37,9 @@ impl Authentication {
                 print(&request.map_err(explain_old_agent)?);
             }
             Authentication::Status { output } => {
-                let status = fetch(client).await?;
+                let path =
+                    format!("{}?recent={}", Endpoint::GetAuthentication.path(), output.format.is_none());
+                let status: AuthenticationStatus = client.fetch(&path).await.map_err(explain_old_agent)?;
                 match output.format {
                     Some(output::Format::Yaml) => output::raw(&output::yaml(&status.configuration)),
                     Some(output::Format::Json) => output::raw(&output::json(&status.configuration)),
@@ -110,10 +112,39 @@ fn print(status: &AuthenticationStatus) {
             ));
         }
     }
+
+    if let Some(recent) = &status.recent {
+        print_recent(recent);
+    }
+}
+
+fn print_recent(recent: &RecentTokens) {
+    let row = |problem: &TokenProblem| {
+        vec![
+            api::duration::human(problem.age_seconds.into()),
+            problem.count.to_string(),
+            problem.issuer.clone(),
+            if problem.is_rejected { "rejected" } else { "accepted" }.into(),
+            problem.message.clone(),
+        ]
+    };
+
+    let rows: Vec<_> = recent.problems.iter().map(row).collect();
+    if !rows.is_empty() {
+        let headers = ["LAST SEEN", "REQUESTS", "ISSUER", "TOKEN", "PROBLEM"].map(String::from);
+        output::print(&format!("\n{}", output::layout(&headers, &rows)));
+    }
+
+    if !recent.missing_nodes.is_empty() {
+        let nodes = recent.missing_nodes.join(", ");
+        output::warn(&format!(
+            "rejections are missing from nodes that are unreachable or not upgraded: {nodes}"
+        ));
+    }
 }
 
 /// A kubeconfig without secrets, which signs in with kubelogin. `issuer_url` may be empty if there is one provider.
-pub async fn kubeconfig(client: &Client, issuer_url: &str) -> Result<Value, CommandError> {
+pub async fn kubeconfig(client: &Client, issuer_url: &str, scopes: &[String]) -> Result<Value, CommandError> {
     let status = fetch(client).await?;
     if status.issuers.is_empty() {
         return Err(CommandError::Failed(
@@ -131,15 +162,31 @@ pub async fn kubeconfig(client: &Client, issuer_url: &str) -> Result<Value, Comm
         )
     })?;
 
+    let scopes = if scopes.is_empty() { default_scopes(issuer) } else { scopes.to_vec() };
     Ok(json!({
         "apiVersion": "v1", "kind": "Config", "current-context": "", "preferences": {},
         "clusters": [status.cluster],
-        "users": [{"name": "", "user": {"exec": kubelogin(issuer)}}],
+        "users": [{"name": "", "user": {"exec": kubelogin(issuer, &scopes)}}],
         "contexts": [{"name": "", "context": {"cluster": "", "user": ""}}],
     }))
 }
 
-fn kubelogin(issuer: &IssuerStatus) -> Value {
+fn default_scopes(issuer: &IssuerStatus) -> Vec<String> {
+    let mut scopes = issuer.scopes.clone();
+
+    // The scopes of these claims are standard (OpenID Connect Core 1.0, section 5.4), and need not be listed.
+    match issuer.username_claim.as_str() {
+        "email" => scopes.push("email".into()),
+        "preferred_username" => scopes.push("profile".into()),
+        _ => {}
+    }
+
+    scopes.sort();
+    scopes.dedup();
+    scopes
+}
+
+fn kubelogin(issuer: &IssuerStatus, scopes: &[String]) -> Value {
     let client_id = issuer.audiences.first().map_or("", String::as_str);
     let mut args = vec![
         "get-token".into(),
@@ -147,12 +194,8 @@ fn kubelogin(issuer: &IssuerStatus) -> Value {
         format!("--oidc-client-id={client_id}"),
     ];
 
-    // The scopes of these claims are standard (OpenID Connect Core 1.0, section 5.4).
-    match issuer.username_claim.as_str() {
-        "email" => args.push("--oidc-extra-scope=email".into()),
-        "preferred_username" => args.push("--oidc-extra-scope=profile".into()),
-        _ => {}
-    }
+    let extra_scopes = scopes.iter().filter(|scope| *scope != "openid");
+    args.extend(extra_scopes.map(|scope| format!("--oidc-extra-scope={scope}")));
 
     if !issuer.certificate_authority.is_empty() {
         args.push(format!("--certificate-authority-data={}", STANDARD.encode(&issuer.certificate_authority)));

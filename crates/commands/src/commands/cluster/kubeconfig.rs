@@ -39,6 +39,9 @@ pub struct Kubeconfig {
     /// Issue no credential, and sign in with the cluster's OpenID Connect provider instead. Name its issuer if there are several.
     #[arg(long, value_name = "ISSUER", num_args = 0..=1, default_missing_value = "", conflicts_with_all = ["user", "ttl", "renewable_for"])]
     oidc: Option<String>,
+    /// Request this scope besides openid (repeatable) [default: those of email, profile, groups and offline_access that the provider lists].
+    #[arg(long, value_name = "SCOPE", requires = "oidc", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    oidc_scope: Vec<String>,
     /// Namespace that commands use by default in this context.
     #[arg(long, value_name = "NAMESPACE", value_parser = namespace)]
     default_namespace: Option<String>,
@@ -52,9 +55,11 @@ fn namespace(name: &str) -> Result<String, String> {
 impl Kubeconfig {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let mut new_config = match &self.oidc {
-            Some(issuer) => {
-                with_names(authentication::kubeconfig(client, issuer).await?, &self.name, Some("oidc"))
-            }
+            Some(issuer) => with_names(
+                authentication::kubeconfig(client, issuer, &self.oidc_scope).await?,
+                &self.name,
+                Some("oidc"),
+            ),
             None => with_names(self.issue(client).await?, &self.name, self.user.as_deref()),
         };
         if let Some((context, namespace)) =

@@ -1,5 +1,6 @@
 //! Validates cert-manager's Certificates and issuers, as far as skein implements them.
 
+pub mod accounts;
 pub mod solvers;
 
 use std::net::IpAddr;
@@ -199,6 +200,16 @@ pub fn check_for_acme(spec: CertificateSpec<'_>) -> Result<(), String> {
     Ok(())
 }
 
+/// Whether an event tells that an ACME order for a Secret fails, or that none is needed any more. An object can have
+/// several Secrets, and only the message names one.
+pub fn is_order_result(reason: &str, message: &str, secret: &str) -> bool {
+    match reason {
+        "OrderFailed" | "SelfCheckFailed" => message.contains(&format!("for Secret {secret:?}:")),
+        "Issued" | "UpToDate" => message.starts_with(&format!("Secret {secret} ")),
+        _ => false,
+    }
+}
+
 /// The warnings for a Certificate whose issuer uses ACME.
 pub fn acme_warnings(spec: CertificateSpec<'_>) -> Vec<String> {
     let mut warnings = Vec::from_iter(check_for_acme(spec).err());
@@ -222,6 +233,7 @@ pub fn check_issuer(issuer: &Object) -> Vec<Cause> {
     match types[..] {
         ["acme"] => {
             let mut causes = solvers::check(issuer);
+            causes.extend(accounts::check(spec.acme()));
             causes.extend(crate::validate::ingress::check_issuer(issuer));
             causes
         }

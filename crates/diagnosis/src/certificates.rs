@@ -1,10 +1,12 @@
-//! Checks the certificate in a TLS Secret: its expiry, and whether it serves the hosts of a route.
+//! Checks the certificate in a TLS Secret: its expiry, and whether it serves the hosts of a route. Also finds
+//! why an issuer does not provide or renew it.
 
 use api::skein_v1::Health;
-use api::typed::Secret;
-use api::{Object, certificates, duration};
+use api::typed::{self, Secret};
+use api::{Kind, Object, certificates, duration};
 use jiff::Timestamp;
 
+use crate::evidence;
 use crate::finding::{Cause, Finding, listed, missing_link, named_link};
 use crate::reader::Reader;
 use crate::source::Certificate;
@@ -13,6 +15,18 @@ use crate::source::Certificate;
 /// renew earlier.
 const EXPIRY_NOTICE_SECONDS: i64 = 14 * 86_400;
 const MAX_LISTED_NAMES: usize = 5;
+/// The leader repeats a failure every 30 minutes, unless an order is in flight.
+const FAILURE_VALIDITY_SECONDS: i64 = 40 * 60;
+
+/// Examines a Certificate, whose status has the result of the last attempt.
+pub fn examine(reader: &Reader<'_>, kind: &Kind, certificate: &Object) -> Finding {
+    let finding = evidence::examine(reader, kind, certificate);
+    let causes = finding.causes.into_iter().map(|cause| {
+        if cause.reason() == "Issuing" { cause.with_health(Health::Progressing) } else { cause }
+    });
+
+    Finding::new(finding.summary, causes)
+}
 
 pub fn examine_secret(reader: &Reader<'_>, namespace: &str, name: &str) -> Finding {
     let certificate = reader.certificate(namespace, name);
@@ -66,14 +80,38 @@ impl Usage<'_> {
             return vec![self.absence_cause(reader)];
         }
 
-        let Some(certificate) = reader.certificate(namespace, secret) else { return Vec::new() };
-        let mut causes = Vec::from_iter(self.content_cause(reader, &certificate));
-        causes.extend(
-            certificate.validity.and_then(|validity| expiry_cause(reader, namespace, secret, validity)),
-        );
+        let mut causes = Vec::from_iter(self.renewal_cause(reader));
+        if let Some(certificate) = reader.certificate(namespace, secret) {
+            causes.extend(self.content_cause(reader, &certificate));
+            causes.extend(
+                certificate.validity.and_then(|validity| expiry_cause(reader, namespace, secret, validity)),
+            );
+        }
 
         let link = named_link(Secret::KIND, namespace, secret, "has the certificate");
         causes.into_iter().map(|cause| cause.at_most_degraded().via(link.clone())).collect()
+    }
+
+    /// An Ingress or a Gateway has no status for its orders, so the newest event about the Secret decides.
+    fn renewal_cause(&self, reader: &Reader<'_>) -> Option<Cause> {
+        api::ingress::issuer(self.owner)?;
+
+        let mut events = reader.events(self.owner).into_iter();
+        let newest =
+            events.find(|event| certificates::is_order_result(&event.reason, &event.message, self.secret))?;
+
+        (newest.is_warning && reader.is_within(FAILURE_VALIDITY_SECONDS, newest.time))
+            .then(|| Cause::degraded("CertificateNotIssued", &newest.message))
+    }
+
+    /// The problem of the Certificate that is to provide the Secret.
+    fn request_cause(&self, reader: &Reader<'_>) -> Option<Cause> {
+        let kind = typed::Certificate::KIND;
+        let all = reader.list(kind, self.namespace)?;
+        let request =
+            all.iter().find(|object| typed::Certificate::of(object).spec().secret_name() == self.secret)?;
+
+        examine(reader, kind, request).traced(kind, request).into_iter().next().map(Cause::at_most_degraded)
     }
 
     fn content_cause(&self, reader: &Reader<'_>, certificate: &Certificate) -> Option<Cause> {
@@ -109,6 +147,10 @@ impl Usage<'_> {
         let absence = format!("The {} has no certificate", self.title);
 
         let Some((kind, issuer)) = api::ingress::issuer(self.owner) else {
+            if let Some(cause) = self.request_cause(reader) {
+                return cause.via(secret_link);
+            }
+
             return Cause::degraded(
                 "MissingCertificate",
                 &format!("{absence}: Secret {secret} does not exist"),

@@ -2,6 +2,7 @@
 
 use std::any::{Any, TypeId};
 use std::cell::{OnceCell, RefCell};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
@@ -185,7 +186,12 @@ impl<'a> Reader<'a> {
             return Vec::new();
         }
 
-        let stored = self.source.list(Event::KIND, object.namespace(), &format!("{}.", object.name()));
+        let mut stored = self.source.list(Event::KIND, object.namespace(), &format!("{}.", object.name()));
+
+        // Times have whole seconds. Within one, the order of the writes decides.
+        stored
+            .sort_by_key(|event| Reverse(event.resource_version().and_then(|text| text.parse::<u64>().ok())));
+
         let own_events =
             stored.iter().map(Event::of).filter(|event| event.involved_object().uid() == object.uid());
         let mut events: Vec<Recorded> = own_events
@@ -197,7 +203,7 @@ impl<'a> Reader<'a> {
             })
             .collect();
 
-        events.sort_by_key(|event| std::cmp::Reverse(event.time));
+        events.sort_by_key(|event| Reverse(event.time));
         events
     }
 

@@ -42,7 +42,7 @@ pub trait Source {
 
     fn get(&self, kind: &Kind, namespace: &str, name: &str) -> Option<Object>;
 
-    /// The objects whose names begin with a prefix.
+    /// The objects whose names begin with a prefix, with their resource versions.
     fn list(&self, kind: &Kind, namespace: &str, name_prefix: &str) -> Vec<Object>;
 
     /// [`Summary::of`] each object. A driver keeps these between requests, so that few objects are decoded.

@@ -4,6 +4,7 @@
 pub mod dns;
 mod history;
 mod http;
+mod registration;
 mod renewal;
 mod self_check;
 #[cfg(test)]
@@ -15,28 +16,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
-use api::Object;
-use api::typed::Acme;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use http_client::BufferedClient;
 use hyper::{Method, Request, StatusCode};
 use instant_acme::{
     AuthorizationStatus, BodyWrapper, BytesResponse, CertificateIdentifier, ChallengeStatus, ChallengeType,
-    Error, HttpClient, Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
+    Error, HttpClient, Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::certificates::secret_value;
 use crate::clock;
 pub use history::{History, self_check_delay_s};
 pub use http::{Failure, client_trusting};
+pub use registration::{Opened, Registration, is_unknown_account};
 pub use renewal::{Certificate, RenewalInfo, SERVER_ANNOTATION, Window};
 pub use self_check::{CHALLENGE_PATH, SelfCheckError, self_check};
 
-const ACCOUNT_KEY: &str = "account.json";
 const POLL_POLICY: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(90));
 
 /// The requests of one attempt to obtain a certificate. Once the CA rate-limits it, no further requests are made.
@@ -116,6 +112,8 @@ pub struct OrderRequest<'a> {
     pub dns_names: BTreeSet<String>,
     /// The ARI identifier of the current certificate.
     pub replaces: Option<&'a str>,
+    /// One that the CA offers.
+    pub profile: Option<&'a str>,
     /// In DER.
     pub signing_request: &'a [u8],
 }
@@ -141,32 +139,8 @@ pub struct Account {
 }
 
 impl Account {
-    /// The account in the Secret, or else a new one with the data to store in the Secret.
-    pub async fn open(
-        session: Session,
-        issuer: Acme<'_>,
-        secret: Option<&Object>,
-    ) -> Result<(Account, Option<Value>), Failure> {
-        let builder = instant_acme::Account::builder_with_http(Box::new(session.clone()));
-        let matching_secret =
-            secret.filter(|secret| secret.annotation(SERVER_ANNOTATION) == Some(issuer.server()));
-        let credentials = matching_secret
-            .and_then(|secret| serde_json::from_slice(&secret_value(secret, ACCOUNT_KEY).ok()?).ok());
-        if let Some(credentials) = credentials {
-            return Ok((Account { account: builder.from_credentials(credentials).await?, session }, None));
-        }
-
-        let contact = (!issuer.email().is_empty()).then(|| format!("mailto:{}", issuer.email()));
-        let contact = contact.as_deref();
-        let registration = NewAccount {
-            contact: contact.as_slice(),
-            terms_of_service_agreed: true,
-            only_return_existing: false,
-        };
-
-        let (account, credentials) = builder.create(&registration, issuer.server().into(), None).await?;
-        let data = json!({ACCOUNT_KEY: STANDARD.encode(serde_json::to_vec(&credentials)?)});
-        Ok((Account { account, session }, Some(data)))
+    pub fn offers_profile(&self, name: &str) -> bool {
+        self.account.profiles().any(|profile| profile.name == name)
     }
 
     /// Returns the certificate chain in PEM. `publish` returns once the CA can find the proofs.
@@ -178,7 +152,7 @@ impl Account {
     where
         F: Future<Output = Result<(), Failure>>,
     {
-        let mut order = self.new_order(request.names, request.replaces).await?;
+        let mut order = self.new_order(request).await?;
 
         // A name and its wildcard share a record name, so all proofs are published before the CA looks for any.
         let proofs = pending_proofs(&mut order, request).await?;
@@ -197,18 +171,23 @@ impl Account {
         Ok(order.poll_certificate(&POLL_POLICY).await?)
     }
 
-    async fn new_order(&self, names: &BTreeSet<String>, replaces: Option<&str>) -> Result<Order, Error> {
-        let names: Vec<Identifier> = names.iter().cloned().map(Identifier::Dns).collect();
-        if let Some((key, serial)) = replaces.and_then(|id| id.split_once('.')) {
+    async fn new_order(&self, request: &OrderRequest<'_>) -> Result<Order, Error> {
+        let names: Vec<Identifier> = request.names.iter().cloned().map(Identifier::Dns).collect();
+        let new_order = || match request.profile {
+            Some(profile) => NewOrder::new(&names).profile(profile),
+            None => NewOrder::new(&names),
+        };
+
+        if let Some((key, serial)) = request.replaces.and_then(|id| id.split_once('.')) {
             let id = CertificateIdentifier { authority_key_identifier: key.into(), serial: serial.into() };
             // The CA may lack ARI, or the certificate may belong to another account or be replaced already.
-            let order = self.account.new_order(&NewOrder::new(&names).replaces(id)).await;
+            let order = self.account.new_order(&new_order().replaces(id)).await;
             if order.is_ok() || self.session.is_throttled() {
                 return order;
             }
         }
 
-        self.account.new_order(&NewOrder::new(&names)).await
+        self.account.new_order(&new_order()).await
     }
 }
 

@@ -1,9 +1,11 @@
 //! Certificates from issuers: the leader runs a task for each one, and every node answers ACME challenges.
 
+mod account;
 mod assignment;
 mod certificate;
 mod dns;
 mod leader;
+mod reports;
 mod requests;
 mod secrets;
 mod signed;

@@ -145,7 +145,7 @@ impl Source for StoreSource<'_> {
 
     fn list(&self, kind: &Kind, namespace: &str, name_prefix: &str) -> Vec<Object> {
         let prefix = keys::object(kind, namespace, name_prefix);
-        self.view.prefix(prefix.as_bytes(), None).filter_map(read_unversioned).collect()
+        self.view.prefix(prefix.as_bytes(), None).filter_map(store::read_object).collect()
     }
 
     fn summaries(&self, kind: &Kind, namespace: &str) -> Vec<Arc<Summary>> {

@@ -293,7 +293,7 @@ fn check_acme_dns(at: &str, solver: AcmeDnsSolver<'_>) -> Vec<Cause> {
     causes
 }
 
-fn check_reference(at: &str, reference: SecretKeyReference<'_>) -> Option<Cause> {
+pub(super) fn check_reference(at: &str, reference: SecretKeyReference<'_>) -> Option<Cause> {
     let is_valid = is_name(reference.name()) && !reference.key().is_empty();
     (!is_valid).then(|| Cause::required(at, "the name of a Secret, and a key in it"))
 }

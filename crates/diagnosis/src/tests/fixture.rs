@@ -184,6 +184,7 @@ impl Cluster {
             object.set(&["metadata", field], json!(value));
         }
 
+        let object = object.with_resource_version(self.objects.len() as u64);
         if !self.kinds.contains(&kind) {
             self.kinds.push(kind);
         }

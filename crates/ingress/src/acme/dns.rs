@@ -3,6 +3,7 @@
 
 mod acme_dns;
 mod cloudflare;
+mod delegation;
 pub(crate) mod fuzzing;
 mod record;
 mod resolver;
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use api::Object;
 use api::certificates::solvers;
+use api::ingress::ACME_SELF_CHECK;
 use api::typed::DnsSolver;
 use hickory_proto::rr::Name;
 use http_client::BufferedClient;
@@ -24,9 +26,9 @@ use crate::certificates::secret_value;
 use acme_dns::AcmeDns;
 use cloudflare::Cloudflare;
 pub use record::TxtRecord;
-use record::{absolute, relative};
+use record::{ProviderZone, absolute, relative};
 use resolver::NameServer;
-pub use resolver::Resolver;
+pub use resolver::{NoAuthority, Resolver};
 use rfc2136::Rfc2136;
 
 /// How long the authoritative servers may take to serve the records of an order.
@@ -120,27 +122,41 @@ impl Placement {
 
         let name = match &provider.api {
             Api::AcmeDns(api) => api.record_name(domain)?,
-            _ if provider.follows_aliases => resolver.canonical_name(&challenge_name).await?,
+            _ if provider.follows_aliases => resolver.canonical_name(&challenge_name, has_self_check).await?,
             _ => challenge_name.clone(),
         };
 
         let zone = match &provider.api {
             Api::Rfc2136(api) => api.zone_of(&name).await?,
             Api::Cloudflare(api) => api.zone_of(&name).await?,
-            Api::AcmeDns(_) => domain.into(),
+            Api::AcmeDns(_) => ProviderZone { id: domain.into(), name: None },
         };
 
         if !has_self_check {
-            return Ok(Placement { provider, zone, name, servers: Vec::new() });
+            return Ok(Placement { provider, zone: zone.id, name, servers: Vec::new() });
         }
 
-        if matches!(provider.api, Api::AcmeDns(_)) && resolver.canonical_name(&challenge_name).await? != name
+        if matches!(provider.api, Api::AcmeDns(_))
+            && resolver.canonical_name(&challenge_name, has_self_check).await? != name
         {
             return Err(format!("create a CNAME record from {challenge_name} to {name}").into());
         }
 
-        let servers = resolver.authoritative_servers(&name).await?;
-        Ok(Placement { provider, zone, name, servers })
+        let authority = resolver.authority(&name).await?;
+        if let Some(provider_zone) = zone.name.filter(|provider_zone| *provider_zone != authority.zone) {
+            return Err(format!(
+                "the solver would publish {} in the zone {}, but DNS leads to the zone {}: check the zone's \
+                 delegation; with split DNS, name public resolvers in the issuer's annotation {}; to order \
+                 anyway, set {ACME_SELF_CHECK}=false",
+                relative(&name),
+                relative(&provider_zone),
+                relative(&authority.zone),
+                solvers::RESOLVERS
+            )
+            .into());
+        }
+
+        Ok(Placement { provider, zone: zone.id, name, servers: authority.servers })
     }
 
     pub fn record(&self, value: String) -> TxtRecord {

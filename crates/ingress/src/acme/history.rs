@@ -56,6 +56,11 @@ impl History {
         self.retry_at.max(self.retry_after)
     }
 
+    /// Whether the last attempt failed or was interrupted.
+    pub fn has_failed(&self) -> bool {
+        self.failed_orders + self.failed_setups > 0
+    }
+
     /// Whether the CA, not the back-off, determines [`History::next_order_at`].
     pub fn is_throttled(&self) -> bool {
         self.retry_after >= self.retry_at
@@ -88,8 +93,10 @@ impl History {
         self.reason = "the previous order was interrupted".into();
     }
 
-    /// Records why an attempt failed, and the CA's `Retry-After`.
+    /// Records why an attempt failed, and the CA's `Retry-After`. The delay starts again, because the attempt may
+    /// have taken longer than that.
     pub fn record_failure(&mut self, reason: String, retry_after: Option<i64>, now: i64) {
+        self.schedule_retry(now, self.retry_at - self.updated_at);
         self.reason = reason;
         self.retry_after = retry_after.map_or(0, |time| time.min(now + MAX_RETRY_AFTER));
     }

@@ -3,6 +3,10 @@
 
 use std::convert::Infallible;
 
+use api::Object;
+use api::typed::Acme;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use http_client::{BufferedClient, Proxies};
 use hyper::Response;
 use hyper::body::Incoming;
@@ -11,6 +15,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use jiff::Timestamp;
 use parking_lot::Mutex;
+use serde_json::json;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
@@ -94,6 +99,10 @@ impl Mock {
 fn directory() -> String {
     let url = |path| format!("https://ca.test/{path}");
     json!({"newNonce": url("nonce"), "newAccount": url("account"), "newOrder": url("order"), "renewalInfo": url("ari")}).to_string()
+}
+
+fn registration<'a>(issuer: &'a Value, secret: Option<&'a Object>) -> Registration<'a> {
+    Registration { issuer: Acme::new(issuer), account_secret: secret, binding_secret: secret }
 }
 
 fn valid_for_days(days: i64) -> Certificate {
@@ -260,12 +269,13 @@ async fn order_retries_without_replaces_unless_throttled() {
     let issuer = json!({"server": DIRECTORY});
     for expected_orders in [2, 3] {
         let session = Session::new(http.clone());
-        let (account, _) = Account::open(session.clone(), Acme::new(&issuer), None).await.unwrap();
+        let (account, _) = registration(&issuer, None).open(session.clone()).await.unwrap();
         let names = ["a.test".into()].into();
         let request = OrderRequest {
             names: &names,
             dns_names: BTreeSet::new(),
             replaces: Some("a.b"),
+            profile: None,
             signing_request: &[],
         };
         let error = account.order(&request, async |_| Ok(())).await.unwrap_err();
@@ -307,4 +317,64 @@ async fn self_check_follows_only_challenge_redirects() {
     }
 
     assert_eq!(mock.request_count("http://ca.test/admin"), 0);
+}
+
+#[test]
+fn back_off_starts_when_a_slow_order_fails() {
+    let mut history = History::default();
+    history.record_order_start(None, 1000);
+    history.record_failure("timed out".into(), None, 1180);
+
+    assert!(history.has_failed());
+    assert_eq!(history.next_order_at(), 1240);
+}
+
+/// A CA that registers every key, and offers the profile `brief`.
+async fn start_registrar() -> Session {
+    let (http, _) = Mock::start(Arc::new(|target, _| match target {
+        "/dir" => (200, vec![], directory().replacen('{', r#"{"meta": {"profiles": {"brief": ""}},"#, 1)),
+        _ => (200, vec![("location", "https://ca.test/account/1".into())], "{}".into()),
+    }))
+    .await;
+
+    Session::new(http)
+}
+
+#[tokio::test]
+async fn account_is_kept_until_its_binding_changes() {
+    let session = start_registrar().await;
+    let mut secret = Object(json!({"data": {"eab": STANDARD.encode("a2V5cw==\n")}}));
+
+    for (key_id, is_new) in [("1", true), ("1", false), ("2", true)] {
+        let binding = json!({"keyID": key_id, "keySecretRef": {"key": "eab"}});
+        let issuer = json!({"server": DIRECTORY, "privateKeySecretRef": {"key": "own"}, "externalAccountBinding": binding});
+        let (account, data) = registration(&issuer, Some(&secret)).open(session.clone()).await.unwrap();
+        assert!(account.offers_profile("brief") && !account.offers_profile("other"));
+        assert_eq!(data.is_some(), is_new);
+
+        if let Some(data) = data {
+            secret.0["data"]["own"] = data["own"].clone();
+        }
+    }
+}
+
+#[tokio::test]
+async fn provided_key_is_never_replaced() {
+    let session = start_registrar().await;
+    let secret = |text: &str| Object(json!({"data": {"tls.key": STANDARD.encode(text)}}));
+    let usable = secret(&rcgen::KeyPair::generate().unwrap().serialize_pem());
+    let unusable = secret("another program's key");
+
+    let named = json!({"server": DIRECTORY, "privateKeySecretRef": {"key": "tls.key"}});
+    let required = json!({"server": DIRECTORY, "disableAccountKeyGeneration": true});
+    for issuer in [&named, &required] {
+        let (_, data) = registration(issuer, Some(&usable)).register(session.clone()).await.unwrap();
+        assert_eq!(data, None);
+
+        let error = registration(issuer, Some(&unusable)).open(session.clone()).await.err().unwrap();
+        assert!(error.to_string().contains("P-256"), "{error}");
+    }
+
+    let error = registration(&required, None).open(session).await.err().unwrap();
+    assert!(error.to_string().contains("remove disableAccountKeyGeneration"), "{error}");
 }

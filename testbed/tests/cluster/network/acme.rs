@@ -29,6 +29,11 @@ pub fn start_ca(world: &World, lifetime_s: u32, name_server: &str) -> Process {
     }});
     std::fs::write(world.host(0).srv_path().join("pebble.json"), settings.to_string()).unwrap();
 
+    run_ca(world, name_server)
+}
+
+/// Runs the CA with the settings in /srv/pebble.json. It keeps nothing from an earlier run.
+pub fn run_ca(world: &World, name_server: &str) -> Process {
     let command = format!(
         "env PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 pebble -config /srv/pebble.json -dnsserver {name_server}"
     );
@@ -57,13 +62,13 @@ pub fn certificate(namespace: &str, name: &str, hosts: &[&str]) -> Value {
     })
 }
 
-fn resolve_on_nodes(world: &World, name: &str, address: &str) {
+pub fn resolve_on_nodes(world: &World, name: &str, address: &str) {
     for host in 0..world.testbed.hosts().len() {
         sh(world, host, &format!("echo {address} {name} >> /etc/hosts"));
     }
 }
 
-fn order_count(pebble: &Process) -> usize {
+pub fn order_count(pebble: &Process) -> usize {
     (pebble.stdout() + &pebble.stderr()).matches("Added order").count()
 }
 

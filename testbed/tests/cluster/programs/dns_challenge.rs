@@ -7,9 +7,9 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::host::Process;
 
-use crate::network::acme::{certificate, issuer, start_ca};
+use crate::network::acme::{certificate, issuer, order_count, start_ca};
 use crate::support::ingress::{curl_outside, deploy_web, ingress, until_event};
-use crate::support::shell::sh;
+use crate::support::shell::{sh, try_sh, until_prints};
 use crate::support::world::World;
 
 const PRIMARY: &str = "10.77.0.11";
@@ -24,9 +24,21 @@ stale A 10.77.0.12
 _acme-challenge TXT foreign
 _acme-challenge.alias CNAME delegated
 ";
+/// The zone `test`, with the addresses for a delegation that it does not have yet.
+const PARENT_ZONE: &str = "$TTL 60
+@ SOA ns admin 1 3600 600 86400 60
+@ NS ns
+ns A 10.77.0.12
+ns.zone A 10.77.0.11
+stale.zone A 10.77.0.13
+";
 
 /// Serves `zone.test`. The servers do not know of each other, so the second one never gets an update.
 fn start_bind(world: &World, index: usize) -> Process {
+    serve_zone(world, index, "zone.test", ZONE)
+}
+
+fn serve_zone(world: &World, index: usize, zone: &str, records: &str) -> Process {
     let host = world.host(index);
     let address = host.address();
     let settings = format!(
@@ -37,18 +49,28 @@ fn start_bind(world: &World, index: usize) -> Process {
         }};
         controls {{ }};
         key "skein" {{ algorithm hmac-sha256; secret "{KEY}"; }};
-        zone "zone.test" {{ type primary; file "zone"; update-policy {{ grant skein zonesub TXT NS; }}; }};"#
+        zone "{zone}" {{ type primary; file "zone"; update-policy {{ grant skein zonesub TXT NS; }}; }};"#
     );
     std::fs::write(host.srv_path().join("named.conf"), settings).unwrap();
-    std::fs::write(host.srv_path().join("zone"), ZONE).unwrap();
+    std::fs::write(host.srv_path().join("zone"), records).unwrap();
 
     let server = host.spawn(["/usr/sbin/named", "-g", "-n", "1", "-c", "/srv/named.conf"]).unwrap();
     world.until("BIND serves the zone", || {
-        let output = host.run(["dig", "+short", &format!("@{address}"), "TXT", RECORD]).unwrap();
-        output.stdout.contains("foreign")
+        let output = host.run(["dig", "+short", &format!("@{address}"), "SOA", zone]).unwrap();
+        output.stdout.contains("admin")
     });
 
     server
+}
+
+fn update_zone(world: &World, server: &str, zone: &str, change: &str) {
+    let update = format!("server {server}\nzone {zone}\nupdate {change}\nsend\n");
+    world
+        .host(0)
+        .command(["nsupdate", "-y", &format!("hmac-sha256:skein:{KEY}")])
+        .stdin(update)
+        .run_ok()
+        .unwrap();
 }
 
 fn text_values(world: &World, name: &str) -> BTreeSet<String> {
@@ -113,14 +135,7 @@ fn wildcard_order_survives_a_killed_leader() {
     world.host(leader).stop_agent(Signal::SIGKILL).unwrap();
     world.until("the next leader removes the values", || text_values(world, RECORD) == only_foreign);
 
-    let update =
-        format!("server {PRIMARY}\nzone zone.test\nupdate delete zone.test NS stale.zone.test\nsend\n");
-    world
-        .host(0)
-        .command(["nsupdate", "-y", &format!("hmac-sha256:skein:{KEY}")])
-        .stdin(update)
-        .run_ok()
-        .unwrap();
+    update_zone(world, PRIMARY, "zone.test", "delete zone.test NS stale.zone.test");
     ca.signal(Signal::SIGCONT).unwrap();
 
     sh(world, survivor, "skein annotate certificate wildcard skein.dev/acme-retry=1");
@@ -171,8 +186,74 @@ fn order_without_self_check_needs_no_resolver(world: &World, survivor: usize) {
     });
 }
 
+#[test]
+fn split_dns_is_bypassed_and_a_slow_failure_is_reported() {
+    let world = &World::cluster(3, "split-dns");
+    let _name_servers =
+        [start_bind(world, 0), serve_zone(world, 1, "test", PARENT_ZONE), start_bind(world, 2)];
+    let ca = start_ca(world, 90 * 86_400, &format!("{PRIMARY}:53"));
+    let delegate_to =
+        |server: &str| update_zone(world, "10.77.0.12", "test", &format!("add zone.test 60 NS {server}"));
+
+    // The resolver hides the zone, its alias and the addresses of its servers.
+    let dnsmasq = "dnsmasq -k -C /dev/null -x /srv/home.pid -u root -g root -p 5300 -R -h \
+        --server=/test/10.77.0.12 --address=/zone.test/10.77.0.100 --local=/zone.test/";
+    let _resolver = world.host(2).spawn(dnsmasq.split(' ')).unwrap();
+    until_prints(world, "dig +short @10.77.0.13 -p 5300 ns.zone.test", "10.77.0.100");
+
+    let mut issuer = dns_issuer(world);
+    issuer["metadata"]["annotations"] = json!({"skein.dev/acme-dns-resolvers": "10.77.0.13:5300"});
+    store_key(world, KEY);
+    world.apply(0, &issuer);
+    world.apply(
+        0,
+        &certificate("default", "apps", &["*.apps.zone.test", "shop.apps.zone.test", "alias.zone.test"]),
+    );
+    until_event(world, "in the zone zone.test, but DNS leads to the zone test");
+    assert_eq!(order_count(&ca), 0);
+
+    delegate_to("ns.zone.test");
+    until_event(world, "Secret apps has a new certificate");
+
+    let chain = world.get(0, "secret", "apps")["data"]["tls.crt"].take();
+    let names = sh(world, 0, &format!("echo {chain} | base64 -d | openssl x509 -noout -ext subjectAltName"));
+    assert!(names.contains("*.apps.zone.test") && !names.contains("shop."), "{names}");
+
+    world.apply(0, &certificate("default", "renewed", &["renewed.zone.test"]));
+    until_event(world, "Secret renewed has a new certificate");
+
+    // Waiting for the stale server takes longer than the first back-off.
+    delegate_to("stale.zone.test");
+    world.apply(0, &certificate("default", "slow", &["slow.zone.test"]));
+    let failure = "the TXT records did not appear";
+    until_within_minutes("the failure is listed", || {
+        try_sh(world, 0, "skein why -o json").1.contains(failure)
+    });
+
+    until_event(world, failure);
+    assert!((0..3).any(|index| world.agent_log(index).contains(failure)));
+    assert_eq!(order_count(&ca), 3);
+
+    sh(world, 0, "skein delete certificate slow");
+    renewal_continues_without_the_check(world);
+}
+
+/// Only the CA still finds the zone.
+fn renewal_continues_without_the_check(world: &World) {
+    let chain = || world.get(0, "secret", "renewed")["data"]["tls.crt"].as_str().unwrap().to_owned();
+    let old_chain = chain();
+    update_zone(world, "10.77.0.12", "test", "delete zone.test NS");
+
+    let mut due = certificate("default", "renewed", &["renewed.zone.test"]);
+    due["spec"]["renewBefore"] = json!("2159h58m");
+    world.apply(0, &due);
+
+    until_event(world, "SelfCheckSkipped");
+    until_within_minutes("it is renewed", || chain() != old_chain);
+}
+
 fn until_within_minutes(what: &str, condition: impl Fn() -> bool) {
     let outcome =
-        testbed::clock::poll(Duration::from_secs(180), Duration::from_secs(1), || condition().then_some(()));
+        testbed::clock::poll(Duration::from_secs(240), Duration::from_secs(1), || condition().then_some(()));
     assert!(outcome.is_some(), "{what}");
 }

@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use agent_cluster::events::Subject;
@@ -269,11 +269,21 @@ fn acme_task(request: &Request, issuers: &Issuers) -> DesiredCertificate {
     DesiredCertificate {
         owner: request.owner.clone(),
         secret: request.secret.clone(),
-        names: request.names.iter().cloned().collect(),
+        names: names_to_order(request),
         issuer: issuer_settings(request, issuers),
         retry: request.retry.clone(),
         certificate: request.certificate.clone(),
     }
+}
+
+/// Let's Encrypt refuses an order with a name that one of its wildcards covers.
+fn names_to_order(request: &Request) -> BTreeSet<String> {
+    let domains: BTreeSet<&str> = request.names.iter().filter_map(|name| name.strip_prefix("*.")).collect();
+    let is_covered = |name: &str| {
+        name.split_once('.').is_some_and(|(label, domain)| label != "*" && domains.contains(domain))
+    };
+
+    request.names.iter().filter(|name| !is_covered(name)).cloned().collect()
 }
 
 fn issuer_settings(request: &Request, issuers: &Issuers) -> Result<IssuerSettings, String> {
@@ -292,7 +302,7 @@ fn issuer_settings(request: &Request, issuers: &Issuers) -> Result<IssuerSetting
 
 fn dns_solvers(acme: Acme<'_>, request: &Request) -> Result<BTreeMap<String, Value>, String> {
     let mut selected = BTreeMap::new();
-    for name in &request.names {
+    for name in &names_to_order(request) {
         if let Challenge::Dns(solver) = solvers::select(acme, name, Map::read(&request.labels))? {
             selected.insert(name.clone(), solver.json().clone());
         }

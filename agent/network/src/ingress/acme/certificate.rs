@@ -17,7 +17,7 @@ use api::typed::{Acme, CertificateSpec, DnsSolver, Ingress, IngressClass, Secret
 use api::{Object, keys};
 use control::ingress_hosts::{GatewayObjects, Host, Hosts};
 use http_client::{BufferedClient, Proxies};
-use ingress::acme::dns::PROPAGATION_TIMEOUT;
+use ingress::acme::dns::{NoAuthority, PROPAGATION_TIMEOUT};
 use ingress::acme::{
     self, Account, Certificate, Failure, History, OrderRequest, Proofs, RenewalInfo, SelfCheckError, Session,
 };
@@ -27,8 +27,10 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
+use super::account::{self, Stored};
 use super::dns::{Challenges, Placements};
 use super::leader::{CHALLENGE_PREFIX, Leader, sleep_until, unix_seconds};
+use super::reports::{REPORT_INTERVAL_S, Reports};
 use super::requests::{CertificateDetails, NOTHING_REQUESTED};
 use super::secrets::{apply_template, read_secret, secret_target, write_acme, write_secret};
 use super::status::{self, State, format_time};
@@ -39,8 +41,6 @@ const HISTORY_PREFIX: &str = "acme-history/";
 const ORDER_TIMEOUT: Duration = Duration::from_secs(240);
 /// The delay after a failure that did not involve the CA.
 const RETRY_S: i64 = 15;
-/// A lasting problem is reported again before its event expires.
-const REPORT_INTERVAL_S: i64 = 1800;
 
 /// The inputs of a certificate's task, which is restarted when they change.
 #[derive(Clone, PartialEq)]
@@ -60,14 +60,16 @@ impl DesiredCertificate {
         CertificateSpec::new(self.certificate.as_ref().map_or(&Value::Null, |certificate| &certificate.spec))
     }
 
-    /// The store keys of the Secrets that hold the solvers' credentials.
+    /// The store keys of the Secrets that hold the credentials of the solvers and the account.
     fn credential_keys(&self) -> BTreeSet<String> {
-        let Ok(IssuerSettings { dns_solvers: Ok(selected), namespace, .. }) = &self.issuer else {
+        let Ok(IssuerSettings { dns_solvers: Ok(selected), namespace, acme, .. }) = &self.issuer else {
             return BTreeSet::new();
         };
 
         let references = selected.values().filter_map(|solver| solvers::credentials(DnsSolver::new(solver)));
-        references.map(|reference| keys::object(Secret::KIND, namespace, reference.name())).collect()
+        let names =
+            references.map(|reference| reference.name()).chain(account::provided_secrets(Acme::new(acme)));
+        names.map(|name| keys::object(Secret::KIND, namespace, name)).collect()
     }
 }
 
@@ -97,8 +99,7 @@ struct Task<'a> {
     /// The CA's renewal information, with the identifier of its certificate.
     renewal: (String, RenewalInfo),
     self_check_failing_since: Option<i64>,
-    /// The last warning and its time.
-    last_warning: (String, i64),
+    reports: Reports<'a>,
     /// Whether the Secret has been read. Until then, nothing is known for the status.
     has_read_secret: bool,
     /// The Secret's certificate, if it is the desired one.
@@ -113,7 +114,7 @@ pub async fn maintain(leader: Arc<Leader>, desired: DesiredCertificate) {
         secret_target: secret_target(&desired.owner.namespace, &desired.secret),
         renewal: Default::default(),
         self_check_failing_since: None,
-        last_warning: Default::default(),
+        reports: Reports::new(&leader.cluster, &desired.owner, &desired.secret),
         has_read_secret: false,
         current: None,
     };
@@ -124,10 +125,7 @@ pub async fn maintain(leader: Arc<Leader>, desired: DesiredCertificate) {
     loop {
         drop(changes.view());
         let mut next_step_at = task.step().await.unwrap_or_else(|error| {
-            task.warn(
-                "OrderFailed",
-                format!("Failed to obtain a certificate for Secret {:?}: {error}", desired.secret),
-            );
+            task.reports.order_failed(&error.to_string());
             unix_seconds() + RETRY_S
         });
 
@@ -158,6 +156,7 @@ impl Task<'_> {
         if let Some(current) = &current
             && let Some(next_step_at) = self.next_renewal_check(issuer, current).await
         {
+            self.reports.up_to_date();
             return Ok(next_step_at);
         }
 
@@ -176,6 +175,11 @@ impl Task<'_> {
         if unix_seconds() < history.next_order_at() {
             self.report_back_off(&history)?;
             return Ok(history.next_order_at().min(unix_seconds() + REPORT_INTERVAL_S));
+        }
+
+        // An earlier leader may have died during an order that took longer than the back-off.
+        if history.has_failed() && self.reports.failure().is_none() {
+            self.reports.order_failed(&format!("{}. Retrying now", history.reason));
         }
 
         if issuer.has_self_check
@@ -202,7 +206,6 @@ impl Task<'_> {
         self.attempt(&attempt, revision, &mut history).await?;
 
         // The history now has the outcome, which the next step reports.
-        self.last_warning = Default::default();
         Ok(unix_seconds())
     }
 
@@ -247,15 +250,21 @@ impl Task<'_> {
     /// Does nothing unless the owner is a Certificate.
     async fn write_status(&self) -> Result<(), Failure> {
         let Some(certificate) = &self.desired.certificate else { return Ok(()) };
-        let state = match (&self.current, self.last_warning.0.as_str()) {
-            _ if !self.has_read_secret => return Ok(()),
-            (Some(current), _) if unix_seconds() < current.not_after => State::Issued(Validity {
-                not_before: current.not_before,
-                not_after: current.not_after,
-                renews_at: self.renews_at(current),
-            }),
-            (_, "") => State::Ordering,
-            (_, warning) => State::Failed(warning.into()),
+        if !self.has_read_secret {
+            return Ok(());
+        }
+
+        let valid_certificate = self.current.as_ref().filter(|current| unix_seconds() < current.not_after);
+        let validity = valid_certificate.map(|current| Validity {
+            not_before: current.not_before,
+            not_after: current.not_after,
+            renews_at: self.renews_at(current),
+        });
+        let state = match (validity, self.reports.failure()) {
+            (Some(validity), None) => State::Issued(validity),
+            (Some(validity), Some(failure)) => State::RenewalFailed(validity, failure.into()),
+            (None, None) => State::Ordering,
+            (None, Some(failure)) => State::Failed(failure.into()),
         };
 
         status::write(&self.leader.objects, &self.desired.owner, certificate.generation, &state).await
@@ -286,7 +295,7 @@ impl Task<'_> {
                 let secret = self.secret_target.name;
                 let message =
                     format!("The CA asks to renew Secret {secret} now; its certificate may be revoked");
-                self.warn("RenewalRequested", message);
+                self.reports.warn("RenewalRequested", &message);
             }
 
             self.renewal.1 =
@@ -305,7 +314,7 @@ impl Task<'_> {
         history: &mut History,
     ) -> Result<(), Failure> {
         let Attempt { issuer, current, .. } = *attempt;
-        let placements = match attempt.challenges.prepare(self.leader).await {
+        let placements = match self.placements(attempt).await {
             Ok(placements) => placements,
             Err(error) => {
                 history.record_setup_failure(unix_seconds());
@@ -324,12 +333,13 @@ impl Task<'_> {
         self.store(issuer, &json!({"tls.crt": "AA==", "tls.key": "AA=="}), true).await?;
 
         let session = Session::new(issuer_http_client(issuer).await?);
-        let outcome = match self.account(issuer, session.clone()).await {
+        let outcome = match account::open(&self.leader.objects, issuer, &session, Stored::Use).await {
             Ok(account) => {
                 history.record_order_start(current, unix_seconds());
                 self.save(history, current).await?;
-                let outcome =
-                    timeout(order_timeout(&placements), self.order(attempt, &account, &placements)).await;
+
+                let order = self.order_or_register(attempt, &account, &session, &placements);
+                let outcome = timeout(order_timeout(&placements), order).await;
                 outcome.unwrap_or_else(|_| Err("the certificate authority timed out".into()))
             }
             Err(error) => {
@@ -346,24 +356,64 @@ impl Task<'_> {
         self.save(history, current).await
     }
 
+    /// The CA may see more than this node does: if it has found the records of the certificate that is being renewed,
+    /// or if this node's queries are intercepted.
+    async fn placements(&self, attempt: &Attempt<'_>) -> Result<Placements, Failure> {
+        let may_skip_check = |error: &Failure| attempt.current.is_some() || error.is::<NoAuthority>();
+        let error = match attempt.challenges.prepare(self.leader).await {
+            Err(error) if attempt.challenges.has_self_check && may_skip_check(&error) => error,
+            outcome => return outcome,
+        };
+
+        let unchecked = Challenges { has_self_check: false, ..attempt.challenges };
+        let placements = unchecked.prepare(self.leader).await?;
+
+        let message =
+            format!("Ordering for Secret {} without checking its TXT records: {error}", self.desired.secret);
+        self.reports.warn("SelfCheckSkipped", &message);
+        Ok(placements)
+    }
+
     async fn store(&self, issuer: &IssuerSettings, data: &Value, dry_run: bool) -> Result<(), Failure> {
         let server = Acme::new(&issuer.acme).server();
         let spec = self.desired.spec();
         Ok(write_acme(&self.leader.objects, self.secret_target, server, spec, data, dry_run).await?)
     }
 
-    async fn account(&self, issuer: &IssuerSettings, session: Session) -> Result<Account, Failure> {
-        let objects = &self.leader.objects;
-        let acme = Acme::new(&issuer.acme);
-        let target = secret_target(&issuer.namespace, acme.private_key_secret_ref().name());
-        let (account, new_account_data) =
-            Account::open(session, acme, read_secret(objects, target).await?.as_ref()).await?;
-        if let Some(data) = new_account_data {
-            let no_template = CertificateSpec::new(&Value::Null);
-            write_acme(objects, target, acme.server(), no_template, &data, false).await?;
+    /// Orders once more with a new account if the CA has lost this one.
+    async fn order_or_register(
+        &self,
+        attempt: &Attempt<'_>,
+        account: &Account,
+        session: &Session,
+        placements: &Placements,
+    ) -> Result<Certificate, Failure> {
+        let outcome = self.order(attempt, account, placements).await;
+        if !outcome.as_ref().is_err_and(acme::is_unknown_account) {
+            return outcome;
         }
 
-        Ok(account)
+        let account = account::open(&self.leader.objects, attempt.issuer, session, Stored::Replace).await?;
+        self.reports.warn(
+            "AccountReplaced",
+            "The CA no longer knew the issuer's account, so it was registered again",
+        );
+        self.order(attempt, &account, placements).await
+    }
+
+    /// Earlier releases ignored the profile, so one that the CA lacks must not stop renewals.
+    fn profile<'a>(&self, issuer: &'a IssuerSettings, account: &Account) -> Option<&'a str> {
+        match Acme::new(&issuer.acme).profile() {
+            "" => None,
+            profile if account.offers_profile(profile) => Some(profile),
+            profile => {
+                let message = format!(
+                    "The CA does not offer the profile {profile:?}, so its default applies: correct the issuer"
+                );
+                self.reports.warn("ProfileIgnored", &message);
+                None
+            }
+        }
     }
 
     async fn order(
@@ -378,6 +428,7 @@ impl Task<'_> {
             names,
             dns_names: placements.keys().cloned().collect(),
             replaces: attempt.current.and_then(|current| current.id.as_deref()),
+            profile: self.profile(attempt.issuer, account),
             signing_request: &signing_request.der,
         };
 
@@ -463,37 +514,22 @@ impl Task<'_> {
             format!("; to retry now, set the annotation {ACME_RETRY} to a new value")
         };
 
-        let secret = self.secret_target.name;
-        let reason = &history.reason;
-        let message = format!(
-            "Failed to obtain a certificate for Secret {secret:?}: {reason}. Retrying at {time}{advice}"
-        );
-        self.warn("OrderFailed", message);
-
+        self.reports.order_failed(&format!("{}. Retrying at {time}{advice}", history.reason));
         Ok(())
     }
 
     /// Reports the failure, and returns the time of the next check.
     fn self_check_failed(&mut self, error: &SelfCheckError) -> i64 {
-        let message = format!(
-            "Waiting to order a certificate for Secret {:?}: {error}. If the CA can reach the name but the nodes \
-             cannot, annotate the {} or its issuer with {ACME_SELF_CHECK}=false",
-            self.secret_target.name, self.desired.owner.kind
-        );
+        self.reports.self_check_failed(&format!(
+            "{error}. If the CA can reach the name but the nodes cannot, annotate the {} or its issuer with \
+             {ACME_SELF_CHECK}=false",
+            self.desired.owner.kind
+        ));
 
-        self.warn("SelfCheckFailed", message);
         unix_seconds()
             + acme::self_check_delay_s(
                 unix_seconds() - *self.self_check_failing_since.get_or_insert(unix_seconds()),
             )
-    }
-
-    fn warn(&mut self, reason: &str, message: String) {
-        if self.last_warning.0 != message || unix_seconds() >= self.last_warning.1 + REPORT_INTERVAL_S {
-            Report::warning_about(&self.desired.owner, reason, &message)
-                .send_in_background(&self.leader.cluster);
-            self.last_warning = (message, unix_seconds());
-        }
     }
 }
 

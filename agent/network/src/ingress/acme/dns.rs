@@ -21,6 +21,7 @@ use std::time::Duration;
 use agent_cluster::events::{Report, Subject};
 use agent_cluster::store::get_json;
 use api::certificates::solvers::{self, DNS_PORT};
+use api::ingress::ACME_SELF_CHECK;
 use api::typed::DnsSolver;
 use http_client::{BufferedClient, Proxies};
 use ingress::acme::Failure;
@@ -117,7 +118,7 @@ impl Challenges<'_> {
             let lookup = Placement::find(provider, name, &resolver, self.has_self_check);
             let placement = tokio::time::timeout(LOOKUP_TIMEOUT, lookup)
                 .await
-                .map_err(|_| format!("the lookup of the zone of {name} timed out"))??;
+                .map_err(|_| format!("the lookup of the zone of {name} timed out: if port 53 is blocked, set {ACME_SELF_CHECK}=false"))??;
             placements.insert(name.clone(), placement);
         }
 

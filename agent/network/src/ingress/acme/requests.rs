@@ -5,7 +5,7 @@ use agent_cluster::store::{get, list_shared};
 use agent_objects::objects::ingress::is_taken_over;
 use api::certificates::issuer_kind;
 use api::gateway::{Class, Gateway, Resource};
-use api::ingress::{ACME_RETRY, ACME_SELF_CHECK};
+use api::ingress::{ACME_RETRY, ACME_SELF_CHECK, loans};
 use api::typed::{Certificate, Ingress};
 use api::{Kind, Object};
 use control::features;
@@ -155,9 +155,15 @@ pub fn of_ingress(object: &Object) -> Vec<Request> {
         return vec![request("", Vec::new())];
     }
 
-    ingress
-        .spec()
-        .tls()
-        .map(|tls| request(tls.secret_name(), tls.hosts().map(String::from).collect()))
-        .collect()
+    let borrowed = loans::borrowed_hosts(object);
+    let mut requests = Vec::new();
+    for tls in ingress.spec().tls() {
+        let names: Vec<String> =
+            tls.hosts().filter(|host| !borrowed.contains(host)).map(String::from).collect();
+        if !names.is_empty() || tls.hosts().is_empty() {
+            requests.push(request(tls.secret_name(), names));
+        }
+    }
+
+    requests
 }

@@ -15,6 +15,8 @@ use super::leader::unix_seconds;
 pub enum State {
     IssuerReady,
     Issued(Validity),
+    /// The certificate is still valid.
+    RenewalFailed(Validity, String),
     Ordering,
     Failed(String),
 }
@@ -32,25 +34,34 @@ pub async fn write(
     let (is_ready, reason, message) = match state {
         State::IssuerReady => ("True", "IsReady", "The issuer can sign certificates"),
         State::Issued(_) => ("True", "Ready", "The certificate is up to date"),
+        State::RenewalFailed(..) => ("True", "Ready", "The certificate is valid, but due for renewal"),
         State::Ordering => ("False", "Issuing", "The certificate is being ordered"),
         State::Failed(error) => ("False", "Failed", error.as_str()),
     };
 
     let with_status = |old: &Object| {
-        let unchanged_condition = AnyObject::of(old)
-            .status()
-            .conditions()
-            .find(|condition| condition.status().as_str() == is_ready);
-        let since = unchanged_condition.map_or_else(
-            || format_time(unix_seconds()),
-            |condition| condition.last_transition_time().as_str().into(),
-        );
-        let mut status = json!({"conditions": [{
-            "type": "Ready", "status": is_ready, "reason": reason, "message": message,
-            "lastTransitionTime": since, "observedGeneration": generation,
-        }]});
+        let condition = |type_: &str, status: &str, reason: &str, message: &str| {
+            let mut old_conditions = AnyObject::of(old).status().conditions();
+            let since =
+                match old_conditions.find(|old| old.type_() == type_ && old.status().as_str() == status) {
+                    Some(unchanged) => unchanged.last_transition_time().as_str().to_owned(),
+                    None => format_time(unix_seconds()),
+                };
 
-        if let State::Issued(Validity { not_before, not_after, renews_at }) = state {
+            json!({
+                "type": type_, "status": status, "reason": reason, "message": message,
+                "lastTransitionTime": since, "observedGeneration": generation,
+            })
+        };
+
+        let mut conditions = vec![condition("Ready", is_ready, reason, message)];
+        if let State::RenewalFailed(_, error) = state {
+            conditions.push(condition("RenewalFailed", "True", "RenewalFailed", error));
+        }
+
+        let mut status = json!({"conditions": conditions});
+        if let State::Issued(validity) | State::RenewalFailed(validity, _) = state {
+            let Validity { not_before, not_after, renews_at } = validity;
             for (field, at) in
                 [("notBefore", not_before), ("notAfter", not_after), ("renewalTime", renews_at)]
             {

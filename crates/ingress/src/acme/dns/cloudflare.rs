@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::json;
 
-use super::record::{TTL_S, TxtRecord, ancestors, relative};
+use super::record::{ProviderZone, TTL_S, TxtRecord, ancestors, relative};
 use crate::acme::http::Failure;
 
 const API_URL: &str = "https://api.cloudflare.com/client/v4";
@@ -71,13 +71,13 @@ impl Cloudflare {
         Ok(Cloudflare { url: API_URL.into(), headers, http })
     }
 
-    /// The ID of the closest zone in the account.
-    pub async fn zone_of(&self, name: &Name) -> Result<String, Failure> {
+    /// The closest zone in the account.
+    pub async fn zone_of(&self, name: &Name) -> Result<ProviderZone, Failure> {
         for candidate in ancestors(name) {
             let path = format!("zones?name={}", escape(&relative(&candidate)));
             let mut zones: Vec<Zone> = self.call(Method::GET, &path, Bytes::new()).await?;
             if let Some(zone) = zones.pop() {
-                return Ok(zone.id);
+                return Ok(ProviderZone { id: zone.id, name: Some(candidate) });
             }
         }
 

@@ -5,6 +5,7 @@ use hickory_proto::rr::rdata::tsig::TsigAlgorithm;
 use hickory_proto::rr::rdata::{CNAME, NS, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType, TSigner};
 
+use super::delegation::Reply;
 use super::record::{TTL_S, absolute, ancestors, relative};
 use super::transport::question;
 use crate::acme::http::Failure;
@@ -51,6 +52,13 @@ pub fn check(bytes: &[u8]) -> Result<bool, String> {
         if let RData::CNAME(CNAME(name)) | RData::NS(NS(name)) = &record.data {
             check_zone_candidates(name)?;
         }
+    }
+
+    if let Some(query) = message.queries.first()
+        && let Reply::Referral(delegation) = Reply::of(&message, &Name::root(), query.name())
+        && !ancestors(query.name()).contains(&delegation.zone)
+    {
+        return Err(format!("the referral to {} leads away from {}", delegation.zone, query.name()));
     }
 
     Ok(true)

@@ -15,6 +15,14 @@ pub struct TxtRecord {
     pub value: String,
 }
 
+/// The zone in which a provider would publish a record.
+pub struct ProviderZone {
+    /// As in [`TxtRecord::zone`].
+    pub id: String,
+    /// `None` if the provider does not tell.
+    pub name: Option<Name>,
+}
+
 pub fn absolute(text: &str) -> Result<Name, Failure> {
     let mut name =
         Name::from_ascii(text).map_err(|error| format!("{text:?} is not a domain name: {error}"))?;

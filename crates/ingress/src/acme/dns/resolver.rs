@@ -1,5 +1,8 @@
 //! Finds aliases and authoritative servers through recursive resolvers. Challenge records are requested only from the
 //! authoritative servers, because a resolver would cache their absence.
+//!
+//! With split DNS, the resolver hides the zone, its aliases and the addresses of its servers. So it only provides the
+//! start: the servers of the closest zone that it shows, whose referrals lead to the right ones.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -8,12 +11,14 @@ use api::ingress::ACME_SELF_CHECK;
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
 
+use super::delegation::{Delegation, Reply};
 use super::record::ancestors;
 use super::transport::{Protocol, exchange, question};
 use crate::acme::http::Failure;
 
 const MAX_ALIASES: usize = 8;
-const MAX_NAME_SERVERS: usize = 13;
+/// How many servers of the parent are tried. If port 53 is blocked, each takes until its timeout.
+const MAX_PARENT_SERVERS: usize = 2;
 /// Of one name server, in each address family.
 const MAX_ADDRESSES: usize = 2;
 
@@ -28,15 +33,20 @@ impl Resolver {
         Resolver { servers, authority_port: DNS_PORT }
     }
 
-    /// The records of the first server that answers, without those that it reached through an alias.
+    /// Without the records that were reached through an alias.
     async fn lookup(&self, name: &Name, record_type: RecordType) -> Result<Vec<RData>, Failure> {
+        Ok(records_of(self.query(name, record_type).await?, name))
+    }
+
+    /// The response of the first server that answers.
+    async fn query(&self, name: &Name, record_type: RecordType) -> Result<Message, Failure> {
         let mut request = question(name, record_type);
         request.metadata.recursion_desired = true;
 
         let mut problem = "this node has no name server".to_owned();
         for server in &self.servers {
             match ask(*server, &request).await {
-                Ok(response) => return Ok(records_of(response, name)),
+                Ok(response) => return Ok(response),
                 Err(error) => problem = format!("{server}: {error}"),
             }
         }
@@ -48,10 +58,15 @@ impl Resolver {
     }
 
     /// The end of the chain of CNAME records that starts at a name.
-    pub(super) async fn canonical_name(&self, start: &Name) -> Result<Name, Failure> {
+    pub(super) async fn canonical_name(&self, start: &Name, asks_authority: bool) -> Result<Name, Failure> {
         let mut name = start.clone();
         for _ in 0..=MAX_ALIASES {
-            match self.lookup(&name, RecordType::CNAME).await?.into_iter().next() {
+            let mut records = self.lookup(&name, RecordType::CNAME).await?;
+            if records.is_empty() && asks_authority {
+                records = self.hidden_alias(&name).await.unwrap_or_default();
+            }
+
+            match records.into_iter().next() {
                 Some(RData::CNAME(target)) => name = target.0,
                 _ => return Ok(name),
             }
@@ -61,62 +76,124 @@ impl Resolver {
             .into())
     }
 
-    /// The servers of a name's zone that respond to this node. Never empty.
-    pub(super) async fn authoritative_servers(&self, name: &Name) -> Result<Vec<NameServer>, Failure> {
-        let (zone, hosts) = self.zone_of(name).await?;
-
-        let mut servers = Vec::new();
-        for host in hosts {
-            servers.extend(self.reach(host, &zone).await);
-        }
-
-        if servers.is_empty() {
-            return Err(format!(
-                "no name server of the zone {zone} responds. With split DNS, name public resolvers in the issuer's \
-                 annotation {RESOLVERS}; if port 53 is blocked, annotate it with {ACME_SELF_CHECK}=false"
-            )
-            .into());
-        }
-
-        Ok(servers)
+    async fn hidden_alias(&self, name: &Name) -> Option<Vec<RData>> {
+        let address = self.authority(name).await.ok()?.servers.first()?.address;
+        let response = ask(address, &question(name, RecordType::CNAME)).await.ok()?;
+        Some(records_of(response, name))
     }
 
-    /// The closest zone, and the host names of its servers.
-    async fn zone_of(&self, name: &Name) -> Result<(Name, Vec<Name>), Failure> {
-        for candidate in ancestors(name) {
-            let mut hosts = Vec::new();
-            for data in self.lookup(&candidate, RecordType::NS).await? {
-                if let RData::NS(host) = data {
-                    hosts.push(host.0);
-                }
-            }
+    pub(super) async fn authority(&self, name: &Name) -> Result<Authority, Failure> {
+        let closest = self.closest_zone(name).await?;
+        let parent_name = closest.zone.base_name();
+        let failure = match self.descend(closest, name).await {
+            Ok(authority) => return Ok(authority),
+            Err(failure) => failure,
+        };
 
-            if !hosts.is_empty() {
-                hosts.truncate(MAX_NAME_SERVERS);
-                return Ok((candidate, hosts));
+        // The resolver may have replaced the servers' addresses, which the parent's referral has too.
+        let Ok(mut parent) = self.closest_zone(&parent_name).await else { return Err(failure) };
+        parent.hosts.truncate(MAX_PARENT_SERVERS);
+        self.descend(parent, name).await.or(Err(failure))
+    }
+
+    async fn closest_zone(&self, name: &Name) -> Result<Delegation, Failure> {
+        for candidate in ancestors(name) {
+            let response = self.query(&candidate, RecordType::NS).await?;
+            if let Some(delegation) = Delegation::of(&candidate, &response) {
+                return Ok(delegation);
             }
         }
 
         Err(format!("{name} is in no zone: check the name, and the issuer's annotation {RESOLVERS}").into())
     }
 
-    /// The first address of a host that responds for the zone.
-    async fn reach(&self, host: Name, zone: &Name) -> Option<NameServer> {
-        for record_type in [RecordType::A, RecordType::AAAA] {
-            let records = self.lookup(&host, record_type).await.unwrap_or_default();
-            let addresses: Vec<IpAddr> =
-                records.iter().filter_map(RData::ip_addr).take(MAX_ADDRESSES).collect();
+    /// Follows referrals until servers answer for the name with authority.
+    async fn descend(&self, mut delegation: Delegation, name: &Name) -> Result<Authority, Failure> {
+        loop {
+            match self.survey(&delegation, name).await {
+                Survey::Delegated(closer) => delegation = *closer,
+                Survey::Served(servers) => return Ok(Authority { zone: delegation.zone, servers }),
+                Survey::WithoutAuthority => return Err(NoAuthority { zone: delegation.zone }.into()),
+                Survey::Silent => break,
+            }
+        }
 
-            for address in addresses {
-                let address = SocketAddr::new(address, self.authority_port);
-                if ask(address, &question(zone, RecordType::SOA)).await.is_ok() {
-                    return Some(NameServer { host, address });
+        Err(format!(
+            "no name server of the zone {} responds. With split DNS, name public resolvers in the issuer's \
+             annotation {RESOLVERS}; if port 53 is blocked, annotate it with {ACME_SELF_CHECK}=false",
+            delegation.zone
+        )
+        .into())
+    }
+
+    async fn survey(&self, delegation: &Delegation, name: &Name) -> Survey {
+        let mut servers = Vec::new();
+        let mut without_servers = Survey::Silent;
+        for host in &delegation.hosts {
+            let Some((address, reply)) = self.reach(host, delegation, name).await else { continue };
+
+            match reply {
+                Reply::NotAuthoritative => without_servers = Survey::WithoutAuthority,
+                Reply::Authoritative => servers.push(NameServer { host: host.clone(), address }),
+                Reply::Referral(closer) => return Survey::Delegated(closer.into()),
+                Reply::Subzone(zone) => {
+                    if let Ok(response) = ask(address, &question(&zone, RecordType::NS)).await
+                        && let Some(closer) = Delegation::of(&zone, &response)
+                    {
+                        return Survey::Delegated(closer.into());
+                    }
                 }
             }
         }
 
-        None
+        if servers.is_empty() { without_servers } else { Survey::Served(servers) }
     }
+
+    /// The first address of a host that has the zone, or else any that responds, and its reply about the name.
+    async fn reach(&self, host: &Name, delegation: &Delegation, name: &Name) -> Option<(SocketAddr, Reply)> {
+        let mut fallback = None;
+        for record_type in [RecordType::A, RecordType::AAAA] {
+            let mut addresses: Vec<IpAddr> = delegation.glue(host, record_type);
+            if addresses.is_empty() {
+                let records = self.lookup(host, record_type).await.unwrap_or_default();
+                addresses.extend(records.iter().filter_map(RData::ip_addr));
+            }
+
+            for address in addresses.into_iter().take(MAX_ADDRESSES) {
+                let address = SocketAddr::new(address, self.authority_port);
+                let Ok(response) = ask(address, &question(name, RecordType::SOA)).await else { continue };
+
+                match Reply::of(&response, &delegation.zone, name) {
+                    Reply::NotAuthoritative => fallback = Some((address, Reply::NotAuthoritative)),
+                    reply => return Some((address, reply)),
+                }
+            }
+        }
+
+        fallback
+    }
+}
+
+/// What the servers of one zone say about a name.
+enum Survey {
+    Delegated(Box<Delegation>),
+    Served(Vec<NameServer>),
+    WithoutAuthority,
+    Silent,
+}
+
+/// Something responds at the addresses of a zone's servers, but its answers say nothing about what the CA will find.
+#[derive(Debug, thiserror::Error)]
+#[error("no name server of the zone {zone} responds with authority, as when a router redirects port 53")]
+pub struct NoAuthority {
+    zone: Name,
+}
+
+/// The zone in which the CA will look for a name.
+pub(super) struct Authority {
+    pub zone: Name,
+    /// Those that respond to this node. Never empty.
+    pub servers: Vec<NameServer>,
 }
 
 pub struct NameServer {

@@ -11,7 +11,7 @@ use hickory_proto::rr::rdata::TXT;
 use hickory_proto::rr::rdata::tsig::{TsigAlgorithm, TsigError};
 use hickory_proto::rr::{Name, RData, Record, RecordSet, RecordType, TSigner};
 
-use super::record::{TTL_S, TxtRecord, absolute, ancestors, relative};
+use super::record::{ProviderZone, TTL_S, TxtRecord, absolute, ancestors, relative};
 use super::transport::{Protocol, Response, exchange, question};
 use crate::acme::http::Failure;
 use crate::clock;
@@ -38,14 +38,16 @@ impl Rfc2136 {
     }
 
     /// Asks the server itself, with the key: a resolver may see other zones, and a key may select a view.
-    pub async fn zone_of(&self, name: &Name) -> Result<String, Failure> {
+    pub async fn zone_of(&self, name: &Name) -> Result<ProviderZone, Failure> {
         for candidate in ancestors(name) {
             let response = self.send(question(&candidate, RecordType::SOA)).await?;
             let is_apex =
                 |record: &Record| record.name == candidate && record.record_type() == RecordType::SOA;
 
             match response.metadata.response_code {
-                _ if response.answers.iter().any(is_apex) => return Ok(relative(&candidate)),
+                _ if response.answers.iter().any(is_apex) => {
+                    return Ok(ProviderZone { id: relative(&candidate), name: Some(candidate) });
+                }
                 ResponseCode::NoError | ResponseCode::NXDomain => {}
                 _ => break,
             }

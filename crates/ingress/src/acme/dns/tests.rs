@@ -37,7 +37,8 @@ fn alias(owner: &str, target: &str) -> Record {
     record(owner, RData::CNAME(CNAME(name(target))))
 }
 
-/// A resolver that is also the only server of the zones `a.test` and `auth.test`. It signs nothing.
+/// A resolver that is also the only server of the zones `a.test` and `auth.test`. It signs nothing, and has
+/// no authority for `lame.a.test`.
 async fn start_name_server(mut records: Vec<Record>) -> (Resolver, Records) {
     records.push(record("ns.a.test", RData::A(A::new(127, 0, 0, 1))));
     for zone in ["a.test", "auth.test"] {
@@ -75,6 +76,7 @@ fn answer(request: &Message, records: &[Record]) -> Message {
     };
 
     let mut response = Message::response(request.metadata.id, request.metadata.op_code);
+    response.metadata.authoritative = !name("lame.a.test").zone_of(query.name());
     response.answers.extend(records.iter().filter(is_answer).cloned());
     response
 }
@@ -302,4 +304,16 @@ async fn unsigned_response_to_a_signed_request_is_rejected() {
     let error = placement_error(provider(solver.clone(), "a2V5").await.unwrap(), "a.test", &resolver).await;
     assert!(error.contains("is not signed"), "{error}");
     assert!(provider(solver, "not base64").await.err().unwrap().to_string().contains("in base64"));
+}
+
+#[tokio::test]
+async fn servers_must_have_authority_for_the_providers_zone() {
+    let (resolver, _) = start_name_server(vec![record("sub.a.test", RData::NS(NS(name("ns.a.test"))))]).await;
+
+    let error = placement_error(unsigned_updates(&resolver, "None").await, "sub.a.test", &resolver).await;
+    assert!(error.contains("in the zone a.test, but DNS leads to the zone sub.a.test"), "{error}");
+
+    let provider = unsigned_updates(&resolver, "None").await;
+    let error = Placement::find(provider, "lame.a.test", &resolver, true).await.err().unwrap();
+    assert!(error.is::<NoAuthority>(), "{error}");
 }

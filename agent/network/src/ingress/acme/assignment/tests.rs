@@ -133,3 +133,23 @@ fn cert_manager_takes_over_ingresses_silently() {
     let tasks = assign(vec![ingress("web", "http", "a.test")], &taken_over);
     assert!(tasks.acme.is_empty() && tasks.signing.is_empty());
 }
+
+#[test]
+fn names_that_a_wildcard_covers_are_not_ordered() {
+    let hosts = ["app.a.test", "*.a.test", "a.test", "x.app.a.test"];
+    let tasks = assign(hosts.map(|host| ingress(host, "dns", host)).into(), &issuers());
+    assert_eq!(ordered_names(&tasks, hosts[0]), hosts[1..]);
+
+    let solvers = tasks.acme[&key(hosts[0])].issuer.clone().unwrap().dns_solvers.unwrap();
+    assert_eq!(Vec::from_iter(solvers.into_keys()), hosts[1..]);
+}
+
+#[test]
+fn borrowed_hosts_get_no_certificate() {
+    let annotations = json!({"cert-manager.io/cluster-issuer": "http", "skein.dev/borrowed-hosts": "a.test"});
+    let tls = json!([{"hosts": ["a.test"], "secretName": "one"}, {"hosts": ["a.test", "b.test"], "secretName": "two"}]);
+    let requests =
+        of_ingress(&Object(json!({"metadata": {"annotations": annotations}, "spec": {"tls": tls}})));
+
+    assert_eq!(Vec::from_iter(requests.into_iter().map(|request| request.names)), [["b.test"]]);
+}

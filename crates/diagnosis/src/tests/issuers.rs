@@ -1,0 +1,53 @@
+//! Certificates that are not issued or not renewed.
+
+use api::skein_v1::Health::{Degraded, Failing, Healthy, Progressing};
+use serde_json::json;
+
+use super::fixture::{Cluster, JUST_NOW, chain, condition};
+
+fn site_with_tls() -> Cluster {
+    let mut cluster = Cluster::site();
+    cluster.set("Ingress/web", "spec.tls", json!([{"secretName": "tls"}]));
+    cluster
+}
+
+#[test]
+fn missing_secret_leads_to_its_certificate() {
+    let mut cluster = site_with_tls();
+    let status = json!({"conditions": [condition("Ready", "False", "Issuing", "It is being ordered")]});
+    cluster.add("Certificate/web", json!({"spec": {"secretName": "tls"}, "status": status}));
+    cluster.expect("Certificate/web", Progressing, "Issuing", "being ordered");
+
+    cluster.set("Certificate/web", "status.conditions.0", condition("Ready", "False", "Failed", "no zone"));
+    cluster.expect("Certificate/web", Failing, "Failed", "no zone");
+
+    let cause = cluster.expect("Ingress/web", Degraded, "Failed", "no zone");
+    assert_eq!(chain(&cause), "Ingress/web Secret/tls! Certificate/web");
+}
+
+#[test]
+fn failed_renewal_is_listed_until_one_succeeds() {
+    let mut cluster = site_with_tls();
+    cluster.add("Secret/tls", json!({}));
+    cluster.object("Ingress/web").set_annotation("cert-manager.io/cluster-issuer", "acme");
+    cluster.warn("Ingress/web", "OrderFailed", "Failed to obtain a certificate for Secret \"tls-2\": down");
+    assert_eq!(cluster.diagnose("Ingress/web").health, Healthy);
+
+    cluster.warn("Ingress/web", "OrderFailed", "Failed to obtain a certificate for Secret \"tls\": down");
+    assert_eq!(cluster.problems(), ["Ingress/web CertificateNotIssued"]);
+
+    let issued = json!({
+        "involvedObject": {"uid": "Ingress/web"}, "type": "Normal", "reason": "Issued",
+        "message": "Secret tls has a new certificate", "lastTimestamp": JUST_NOW,
+    });
+    cluster.add("Event/web.issued", issued);
+    assert_eq!(cluster.diagnose("Ingress/web").health, Healthy);
+
+    // All of this happens within one second.
+    cluster.warn(
+        "Ingress/web",
+        "OrderFailed",
+        "Failed to obtain a certificate for Secret \"tls\": no issuer",
+    );
+    cluster.expect("Ingress/web", Degraded, "CertificateNotIssued", "no issuer");
+}

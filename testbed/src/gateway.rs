@@ -3,7 +3,7 @@
 pub use api::gateway::GROUP;
 use serde_json::{Value, json};
 
-/// skein ignores the last two, but other controllers wait for them.
+/// skein ignores TLSRoutes, but other controllers wait for them.
 const KINDS: [(&str, &str); 7] = [
     ("GatewayClass", "gatewayclasses"),
     ("Gateway", "gateways"),

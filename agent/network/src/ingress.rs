@@ -7,6 +7,7 @@ pub mod acme;
 mod auth_servers;
 mod backends;
 mod changes;
+mod entrances;
 pub mod gateways;
 mod groups;
 mod member;
@@ -34,9 +35,12 @@ use api::{Object, ingress};
 use control::ingress_hosts;
 use control::ingresses::{ListeningNode, published_addresses};
 use raft_store::{Epoch, View};
+use tokio::sync::watch;
 
 use crate::network::ingress_state::{IngressState, Listening};
 use crate::network::paths::Paths;
+use entrances::Addresses;
+use gateways::addresses::{self, Refusals};
 use gateways::statuses::{self, StatusQueue, Surroundings};
 use groups::{Groups, Update};
 use member::Member;
@@ -144,6 +148,8 @@ struct Driver {
     status_epoch: Option<Epoch>,
     status_addresses: Vec<String>,
     listening_nodes: ObjectCache<ListeningNode>,
+    addresses: Addresses,
+    refusals: watch::Receiver<Refusals>,
 }
 
 /// Runs until the process ends.
@@ -161,12 +167,16 @@ pub async fn run(
         [Service::KIND, EndpointSlice::KIND, Node::KIND, Secret::KIND, ConfigMap::KIND, Namespace::KIND];
     let changes =
         cluster.store.subscribe().kinds(&Ingresses::KINDS).kinds(&kinds).kinds(&auth_servers::KINDS);
-    let mut changes = changes.kinds(&Resource::ALL.map(Resource::kind)).membership();
+    let mut changes =
+        changes.kinds(&Resource::ALL.map(Resource::kind)).key(gateways::class_definition_key()).membership();
     let mut leadership = cluster.store.leadership();
     let mut suspects = paths.avoided_nodes.clone();
 
     let statuses = Arc::new(StatusQueue::default());
     spawn(statuses::write(cluster.store.clone(), statuses.clone()));
+
+    let (refusal_sender, mut refusals) = watch::channel(Refusals::new());
+    spawn(addresses::run(objects.clone(), refusal_sender));
 
     let groups = Groups::new();
     let settings = ObjectCache::of(Namespace::KIND, trusted_proxies);
@@ -185,6 +195,8 @@ pub async fn run(
         status_epoch: None,
         status_addresses: Vec::new(),
         listening_nodes: ObjectCache::of(Node::KIND, ListeningNode::of),
+        addresses: Addresses::new(),
+        refusals: refusals.clone(),
     };
 
     let mut rounds = tokio::time::interval(ROUND_INTERVAL);
@@ -199,6 +211,7 @@ pub async fn run(
             changed = changes.changed() => if changed.is_err() { return },
             changed = suspects.changed() => if changed.is_err() { return },
             changed = leadership.changed() => if changed.is_err() { return },
+            Ok(()) = refusals.changed() => driver.groups.gateways.outdate_shared_statuses(),
             _ = rounds.tick(), if has_routes => is_round = true,
         }
     }
@@ -266,8 +279,14 @@ impl Driver {
             }
         }
 
-        let surroundings =
-            Surroundings { view, addresses: &self.status_addresses, nodes: &nodes, certificate_errors };
+        let refusals = self.refusals.borrow();
+        let surroundings = Surroundings {
+            view,
+            addresses: &self.status_addresses,
+            nodes: &nodes,
+            certificate_errors,
+            refusals: &refusals,
+        };
         self.statuses.push(gateways.take_outdated_statuses(&surroundings));
     }
 
@@ -286,7 +305,16 @@ impl Driver {
         let update = self.groups.update(view, suspected.map(|member| member.name).collect());
         record_expiries(&update);
 
+        let has_new_addresses = self.addresses.follow(view) || has_started;
+        if has_new_addresses {
+            self.groups.gateways.outdate_shared_statuses();
+        }
+
         let Some(proxy) = self.ports.proxy() else { return };
+        if has_new_addresses {
+            proxy.set_entrances(self.addresses.entrances());
+        }
+
         if has_new_settings {
             proxy.set_trusted_proxies(self.settings.values().flatten().next().cloned().unwrap_or_default());
         }

@@ -73,5 +73,10 @@ pub fn assigned_address(service: &Object) -> Option<(Ipv4Addr, &str)> {
 
 /// Whether agents serve a Service, so that its address is useless on a node whose agent is down.
 pub fn is_served_by_agents(service: &Object) -> bool {
-    crate::ingress::is_service(service) || crate::api_address::is_service(service)
+    is_served_by_proxy(service) || crate::api_address::is_service(service)
+}
+
+/// Whether a Service holds the Ingress address, or that of a Gateway.
+pub fn is_served_by_proxy(service: &Object) -> bool {
+    crate::ingress::is_service(service) || crate::gateway::address::is_service(service)
 }

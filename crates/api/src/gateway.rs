@@ -3,9 +3,11 @@
 //! They are custom resources whose definitions the user installs, so every field may be absent. The proxy
 //! interprets the rules of routes.
 
+pub mod address;
 mod hostname;
 mod listener;
 mod route;
+mod tls_policy;
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -20,6 +22,7 @@ use crate::{Kind, Object};
 pub use hostname::Hostname;
 pub use listener::{Listener, ListenerProtocol, ListenerTls};
 pub use route::{ParentReference, Route};
+pub use tls_policy::{PolicyTarget, TlsPolicy};
 
 pub const GROUP: &str = "gateway.networking.k8s.io";
 /// The `controllerName` of skein's GatewayClasses.
@@ -28,6 +31,9 @@ pub const CONTROLLER: &str = "skein.dev/gateway";
 pub const CLASS: &str = "skein";
 /// The store key that asks the leader to create [`CLASS`].
 pub const CLASS_REQUEST: &str = "a/gateway-class";
+/// `true` on a Gateway or a BackendTLSPolicy that gets what releases before 0.4.0 refused or ignored. The API server
+/// sets it on new objects, so that an upgrade changes nothing for stored ones.
+pub const CURRENT_BEHAVIOR: &str = "skein.dev/current-behavior";
 
 pub const HTTP_PORT: u16 = 80;
 pub const HTTPS_PORT: u16 = 443;
@@ -40,11 +46,18 @@ pub enum Resource {
     HttpRoute,
     GrpcRoute,
     Grant,
+    TlsPolicy,
 }
 
 impl Resource {
-    pub const ALL: [Resource; 5] =
-        [Resource::Class, Resource::Gateway, Resource::HttpRoute, Resource::GrpcRoute, Resource::Grant];
+    pub const ALL: [Resource; 6] = [
+        Resource::Class,
+        Resource::Gateway,
+        Resource::HttpRoute,
+        Resource::GrpcRoute,
+        Resource::Grant,
+        Resource::TlsPolicy,
+    ];
     pub const ROUTES: [Resource; 2] = [Resource::HttpRoute, Resource::GrpcRoute];
 
     pub fn of(kind: &Kind) -> Option<Resource> {
@@ -57,7 +70,7 @@ impl Resource {
 
     /// The kind for store keys, permissions and events. Requests use the one that the definition declares.
     pub fn kind(self) -> &'static Kind {
-        static KINDS: LazyLock<[&'static Kind; 5]> = LazyLock::new(|| Resource::ALL.map(Resource::intern));
+        static KINDS: LazyLock<[&'static Kind; 6]> = LazyLock::new(|| Resource::ALL.map(Resource::intern));
         KINDS[self as usize]
     }
 
@@ -68,6 +81,7 @@ impl Resource {
             Resource::HttpRoute => ("HTTPRoute", "httproutes"),
             Resource::GrpcRoute => ("GRPCRoute", "grpcroutes"),
             Resource::Grant => ("ReferenceGrant", "referencegrants"),
+            Resource::TlsPolicy => ("BackendTLSPolicy", "backendtlspolicies"),
         };
 
         let names = Names {
@@ -121,6 +135,8 @@ fn read_spec<T: DeserializeOwned>(object: &Object) -> Option<T> {
 pub struct Class {
     #[serde(skip)]
     pub identity: Identity,
+    #[serde(skip)]
+    address_annotations: address::Annotations,
     controller_name: String,
     pub parameters_ref: Option<Value>,
 }
@@ -129,7 +145,11 @@ impl Class {
     /// `None` for the class of another controller.
     pub fn ours(object: &Object) -> Option<Class> {
         let class: Class = read_spec(object)?;
-        (class.controller_name == CONTROLLER).then(|| Class { identity: Identity::of(object), ..class })
+        (class.controller_name == CONTROLLER).then(|| Class {
+            identity: Identity::of(object),
+            address_annotations: address::Annotations::of(object),
+            ..class
+        })
     }
 }
 
@@ -138,9 +158,13 @@ impl Class {
 pub struct Gateway {
     #[serde(skip)]
     pub identity: Identity,
+    #[serde(skip)]
+    pub address_annotations: address::Annotations,
+    #[serde(skip)]
+    pub has_current_behavior: bool,
     pub gateway_class_name: String,
     pub listeners: Vec<Listener>,
-    pub addresses: Vec<Value>,
+    pub addresses: Vec<address::Entry>,
     pub infrastructure: BTreeMap<String, Value>,
     pub tls: BTreeMap<String, Value>,
     /// The fields that skein does not know, such as those of later versions.
@@ -150,7 +174,12 @@ pub struct Gateway {
 
 impl Gateway {
     pub fn of(object: &Object) -> Option<Gateway> {
-        Some(Gateway { identity: Identity::of(object), ..read_spec(object)? })
+        Some(Gateway {
+            identity: Identity::of(object),
+            address_annotations: address::Annotations::of(object),
+            has_current_behavior: object.annotation_is_true(CURRENT_BEHAVIOR),
+            ..read_spec(object)?
+        })
     }
 
     /// The ports of its HTTP and HTTPS listeners, other than 80 and 443.

@@ -2,6 +2,7 @@
 //! and the proxy. The proxy interprets the annotations.
 
 pub mod access;
+pub mod loans;
 pub mod proxies;
 
 use crate::errors::Cause;
@@ -143,13 +144,14 @@ pub fn warnings(ingress: &Object) -> Vec<String> {
         .collect()
 }
 
-/// The host names of an Ingress's rules.
+/// The host names of an Ingress's rules, without those that it borrows.
 pub fn hosts(ingress: &Object) -> impl Iterator<Item = &str> {
+    let borrowed = loans::borrowed_hosts(ingress);
     ingress
         .list("/spec/rules")
         .iter()
         .filter_map(|rule| rule["host"].as_str())
-        .filter(|host| !host.is_empty())
+        .filter(move |host| !host.is_empty() && !borrowed.contains(host))
 }
 
 /// The warning for an Ingress or a route whose host is also used by `other`, in another namespace.

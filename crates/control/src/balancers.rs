@@ -28,7 +28,7 @@ use addresses::{Addresses, Allocation};
 /// The reason of the condition if the address is not the one that the annotations request.
 const ADDRESS_KEPT: &str = "AddressKept";
 /// Nodes with this label hold no address.
-const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+pub(crate) const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// From this version on, a node whose agent is down stops responding for an address that another node announces.
 const ADDRESS_HANDOVER: Version = Version(5);
@@ -144,7 +144,7 @@ fn choose_holder<'a>(
     let any_service = |test: fn(&Object) -> bool| services.iter().any(|(_, cached)| test(cached.object()));
     let is_local =
         any_service(|service| Service::of(service).spec().external_traffic_policy() == TrafficPolicy::Local);
-    let is_ingress = any_service(api::ingress::is_service);
+    let is_ingress = any_service(balancer::is_served_by_proxy);
     let is_api = any_service(api_address::is_service);
 
     let slices = || services.iter().flat_map(|(key, _)| cx.cache.slices_of(key)).map(|(_, slice)| slice);

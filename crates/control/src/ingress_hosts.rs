@@ -10,14 +10,17 @@
 //! of approval could be forged, and existing Ingresses would lack it. A mark of refusal needs no migration,
 //! and removing it is an ordinary, checked write.
 
+mod borrowers;
 mod gateways;
 mod host;
 
 use std::collections::BTreeSet;
 
+use api::ingress::loans;
 use api::typed::{Ingress, Service};
 use api::{Kind, Object, ingress};
 
+pub use borrowers::mark_borrowed;
 pub use gateways::{GatewayObjects, RequestedHosts};
 pub use host::Host;
 
@@ -34,10 +37,11 @@ pub fn is_served<'a>(object: &Object, classes: impl Iterator<Item = &'a Object>)
 /// Whether a write changes what an Ingress asks for, or with which classes it is served.
 pub fn changes_claim(old: Option<&Object>, new: &Object) -> bool {
     let Some(old) = old else { return true };
-    let serving_annotations = [WITHHELD, ingress::REPLACES_TRAEFIK];
+    let serving_annotations = [WITHHELD, ingress::REPLACES_TRAEFIK, loans::LEND_PATHS, loans::BORROWED_HOSTS];
 
     hosts(old) != hosts(new)
         || backends(old) != backends(new)
+        || loans::needed(old) != loans::needed(new)
         || ingress::class(old) != ingress::class(new)
         || serving_annotations.iter().any(|name| old.annotation(name) != new.annotation(name))
 }
@@ -192,12 +196,15 @@ pub fn external_name(service: &Object) -> &str {
     Service::of(service).spec().external_name()
 }
 
-/// The hosts of an Ingress's rules and certificates.
+/// The hosts of an Ingress's rules and certificates, without those that it borrows.
 pub fn hosts(ingress: &Object) -> BTreeSet<Host> {
     let spec = Ingress::of(ingress).spec();
     let is_default = spec.rules().is_empty() || spec.tls().any(|entry| entry.hosts().is_empty());
     let named_hosts = spec.rules().map(|rule| rule.host()).chain(spec.tls().flat_map(|entry| entry.hosts()));
-    named_hosts.map(Host::of_ingress).chain(is_default.then_some(Host::All)).collect()
+
+    let borrowed = loans::borrowed_hosts(ingress);
+    let own_hosts = named_hosts.filter(|host| !borrowed.contains(host));
+    own_hosts.map(Host::of_ingress).chain(is_default.then_some(Host::All)).collect()
 }
 
 pub fn backends(ingress: &Object) -> BTreeSet<&str> {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use api::gateway::is_standard_port;
+use api::gateway::{address, is_standard_port};
 use api::ingress::{self, CLASS, CONTROLLER, READY, SERVICE};
 use api::kinds::Kind;
 use api::typed::{
@@ -15,11 +15,13 @@ use api::{Object, balancer};
 use raft_store::{Compare, Expect, Key};
 use serde_json::{Value, json};
 
+use super::balancers::EXCLUDE_LABEL;
 use super::cache::Cached;
 use super::conditions;
 use super::default_objects::create;
 use super::endpoints::{self, with_endpoints};
 use super::features;
+use super::gateway_addresses;
 use super::health::Health;
 use super::ingress_hosts::{self, GatewayObjects};
 use super::key::ObjectKey;
@@ -39,6 +41,7 @@ pub const GATEWAY_PORTS: &str = "skein.dev/gateway-ports";
 pub struct ListeningNode {
     pub name: String,
     pub address: String,
+    pub may_hold_addresses: bool,
     gateway_ports: BTreeSet<u16>,
 }
 
@@ -58,7 +61,8 @@ impl ListeningNode {
         let ports = node.annotation(GATEWAY_PORTS).unwrap_or("").split(',');
         let gateway_ports = ports.filter_map(|port| port.parse().ok()).collect();
 
-        Some(ListeningNode { name: node.name().into(), address, gateway_ports })
+        let may_hold_addresses = node.label(EXCLUDE_LABEL).is_none();
+        Some(ListeningNode { name: node.name().into(), address, may_hold_addresses, gateway_ports })
     }
 
     pub fn has_port(&self, port: u16) -> bool {
@@ -102,7 +106,8 @@ pub(crate) fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step>
                 step.put_changed(&service_key, cached, with_gateway_ports(cached.object(), &open_ports));
             }
 
-            set_endpoints(cx, cached.object(), &listeners, &mut step);
+            let slice = Slice { name: SERVICE.1.into(), ports: endpoint_ports(cached.object()) };
+            set_endpoints(cx, cached.object(), slice, &listeners, &mut step);
         }
         None if objects_of(AddressPool::KIND).next().is_some() && is_needed() => {
             create(cx, Service::KIND, SERVICE.0, new_service(cx), &mut step)
@@ -154,7 +159,29 @@ pub(crate) fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step>
         None => cx.cache.of_kind(Ingress::KIND).filter_map(update_status).collect(),
     };
 
-    std::iter::once(step).chain(status_steps).collect()
+    let slice_steps = if only.is_none() { gateway_slices(cx, &listeners) } else { Vec::new() };
+    std::iter::once(step).chain(slice_steps).chain(status_steps).collect()
+}
+
+/// One step for the Service of each Gateway that has its own address.
+fn gateway_slices(cx: &Context<'_>, listeners: &[ListeningNode]) -> Vec<Step> {
+    if cx.version < features::GATEWAY_ADDRESSES {
+        return Vec::new();
+    }
+
+    let services = cx.cache.balanced_services().map(|(_, cached)| cached.object());
+    let mut steps = Vec::new();
+    for service in services.filter(|service| address::is_service(service)) {
+        // The UID keeps a Gateway's name from selecting somebody else's slice.
+        let name = format!("{}-{:.8}", service.name(), service.uid());
+        let slice = Slice { name, ports: gateway_addresses::endpoint_ports(service) };
+
+        let mut step = Step::default();
+        set_endpoints(cx, service, slice, listeners, &mut step);
+        steps.push(step);
+    }
+
+    steps
 }
 
 /// If the step deletes this object and it is an IngressClass, withholds Ingresses as the API server would.
@@ -197,15 +224,15 @@ fn ports() -> Vec<Value> {
         .into()
 }
 
-/// The Gateways' ports other than 80 and 443. `None` if skein has no Gateway.
+/// The Gateways' ports other than 80 and 443. `None` if no Gateway uses the shared address.
 fn gateway_ports(cx: &Context<'_>) -> Option<BTreeSet<u16>> {
     if cx.version < features::GATEWAY_API {
         return None;
     }
 
     let objects = GatewayObjects::without_routes(cx.view);
-    objects.our_gateways().next()?;
-    Some(objects.our_gateways().flat_map(|gateway| gateway.extra_ports()).collect())
+    objects.sharing_gateways().next()?;
+    Some(objects.sharing_gateways().flat_map(|gateway| gateway.extra_ports()).collect())
 }
 
 fn is_gateway_port(port: &ServicePort<'_>) -> bool {
@@ -248,25 +275,35 @@ fn new_service(cx: &Context<'_>) -> Value {
     json!({"metadata": {"name": SERVICE.1}, "spec": spec, "status": {"loadBalancer": {}}})
 }
 
+/// The EndpointSlice of a Service that the proxy serves.
+struct Slice {
+    name: String,
+    ports: Vec<Value>,
+}
+
 /// Sets the Service's endpoints to the nodes whose ingress proxy is listening.
-fn set_endpoints(cx: &Context<'_>, service: &Object, listeners: &[ListeningNode], step: &mut Step) {
+fn set_endpoints(
+    cx: &Context<'_>,
+    service: &Object,
+    slice: Slice,
+    listeners: &[ListeningNode],
+    step: &mut Step,
+) {
     let conditions = json!({"ready": true, "serving": true, "terminating": false});
     let ready_endpoints = listeners
         .iter()
         .map(|node| json!({"addresses": [node.address], "conditions": conditions, "nodeName": node.name}))
         .collect();
-    let key = ObjectKey::new(EndpointSlice::KIND, SERVICE.0, SERVICE.1);
+    let key = ObjectKey::new(EndpointSlice::KIND, service.namespace(), &slice.name);
 
     match cx.cached(&key) {
-        Some(cached) => {
-            step.put_changed(&key, cached, with_endpoints(cached, endpoint_ports(service), ready_endpoints))
-        }
+        Some(cached) => step.put_changed(&key, cached, with_endpoints(cached, slice.ports, ready_endpoints)),
         None if service.is_deleting() => {}
         None => {
-            let owner = json!({"apiVersion": "v1", "kind": "Service", "name": SERVICE.1, "uid": service.uid(), "controller": true});
-            let metadata = json!({"name": SERVICE.1, "labels": {endpoints::SERVICE: SERVICE.1}, "ownerReferences": [owner]});
-            let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": ready_endpoints, "ports": endpoint_ports(service)});
-            create(cx, EndpointSlice::KIND, SERVICE.0, slice, step);
+            let owner = json!({"apiVersion": "v1", "kind": "Service", "name": service.name(), "uid": service.uid(), "controller": true});
+            let metadata = json!({"name": slice.name, "labels": {endpoints::SERVICE: service.name()}, "ownerReferences": [owner]});
+            let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": ready_endpoints, "ports": slice.ports});
+            create(cx, EndpointSlice::KIND, service.namespace(), slice, step);
         }
     }
 }

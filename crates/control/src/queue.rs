@@ -7,7 +7,7 @@ mod volumes;
 
 use std::collections::{BTreeSet, VecDeque};
 
-use api::gateway::Resource;
+use api::gateway::{Resource, address};
 use api::kinds::Kind;
 use api::pod_security::Policy;
 use api::selector::LabelSelector;
@@ -195,9 +195,11 @@ pub fn on_change(
     }
 
     // Gateways decide the ports of the proxy's Service. Their status changes with every route, and does not matter.
-    let generation = |version: Option<&Cached>| version.map(|cached| cached.object().generation());
+    let request = |version: Option<&Cached>| {
+        version.map(|cached| (cached.object().generation(), address::Annotations::of(cached.object())))
+    };
     if matches!(Resource::of(cached.kind), Some(Resource::Class | Resource::Gateway))
-        && generation(before) != generation(after)
+        && request(before) != request(after)
     {
         queue.insert(Work::Ingresses);
     }
@@ -328,7 +330,7 @@ fn on_object_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mu
     volumes::on_version(cache, key, cached, queue);
 
     if matches!(cached.kind.id(), AddressPool::ID | IngressClass::ID)
-        || (cached.kind == Service::KIND && api::ingress::is_service(cached.object()))
+        || (cached.kind == Service::KIND && api::balancer::is_served_by_proxy(cached.object()))
     {
         queue.insert(Work::Ingresses);
     }
@@ -348,6 +350,9 @@ fn on_object_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mu
             let cached = service.as_ref().and_then(|key| cache.get(key));
             if cached.is_some_and(|cached| super::service::uses_load_balancer(cached.object())) {
                 queue.insert(Work::Balancers);
+            }
+            if cached.is_some_and(|cached| address::is_service(cached.object())) {
+                queue.insert(Work::Ingresses);
             }
             queue.extend(service.map(Work::Endpoints));
         }

@@ -11,6 +11,7 @@ use crate::reader::{Reader, Unreadable, condition};
 use crate::{gateways, services, traffic};
 
 const NOT_PROGRAMMED: &str = "GatewayNotProgrammed";
+const INVALID_POLICY: &str = "InvalidBackendTLSPolicy";
 const RULE_REMEDY: &str = "Correct the rule, or remove what is not supported";
 
 pub fn examine(reader: &Reader<'_>, resource: Resource, object: &Object) -> Finding {
@@ -36,6 +37,10 @@ pub fn examine(reader: &Reader<'_>, resource: Resource, object: &Object) -> Find
 
     let is_proxied = statuses(object).iter().any(is_from_proxy);
     let rules = Rules { reader, object, route: &route, is_proxied };
+    if is_proxied {
+        causes.extend(rules.mirror_causes());
+    }
+
     let finding = paths::examine(reader, &rules.paths(), causes, is_proxied);
 
     if is_proxied { traffic::with_errors(reader, object, finding) } else { finding }
@@ -220,6 +225,31 @@ impl<'a> Rules<'a> {
         weighted.into_iter().filter_map(|reference| self.backend_path(rule, reference)).collect()
     }
 
+    /// A mirror that cannot be resolved does not affect the original requests.
+    fn mirror_causes(&self) -> Vec<Cause> {
+        let filters = self.route.rules.iter().filter_map(|rule| rule["filters"].as_array()).flatten();
+        let references = filters.filter_map(|filter| filter["requestMirror"].get("backendRef"));
+
+        let explain = |cause: Cause| {
+            let message = format!("Requests are not mirrored. {}", cause.message());
+            cause.reworded(&message).at_most_degraded()
+        };
+        references.filter_map(|reference| self.mirror_cause(reference)).map(explain).collect()
+    }
+
+    fn mirror_cause(&self, reference: &'a Value) -> Option<Cause> {
+        let path = self.backend_path(&Value::Null, reference)?;
+        let Action::Forward(backend) = path.action else { return path.obstacles.into_iter().next() };
+
+        match services::find(self.reader, backend.namespace, backend.service) {
+            Ok(service) if services::ports_named(&service, &backend.port).is_empty() => {
+                Some(services::missing_port(&service, &backend.port))
+            }
+            Ok(_) => None,
+            Err(cause) => Some(*cause),
+        }
+    }
+
     /// `None` for a kind of backend that only another controller knows.
     fn backend_path(&self, rule: &Value, reference: &'a Value) -> Option<Path<'a>> {
         let is_service = reference["kind"].as_str().is_none_or(|kind| kind == Service::KIND.kind)
@@ -259,7 +289,9 @@ impl<'a> Rules<'a> {
             let message = format!("Service {name} has an external name, which a route cannot use");
             Some(Cause::failing("InvalidKind", &message).remedy("Give it an EndpointSlice instead"))
         } else {
-            None
+            let remedy = format!("See 'skein describe backendtlspolicies -n {namespace}'");
+            let entry = self.reported_refusal(INVALID_POLICY, namespace, name)?;
+            Some(Cause::failing(INVALID_POLICY, entry.message()).remedy(&remedy))
         }
     }
 
@@ -275,10 +307,14 @@ impl<'a> Rules<'a> {
                 .any(|grant| grant.allows(self.route.resource, own_namespace, Service::KIND, service));
         }
 
-        // The status names only the first backend that is refused.
+        self.reported_refusal("RefNotPermitted", namespace, service).is_some()
+    }
+
+    /// The status names only the first backend that is refused.
+    fn reported_refusal(&self, reason: &str, namespace: &str, service: &str) -> Option<Condition<'a>> {
         let title = format!("Service {namespace}/{service} ");
         let mut entries = statuses(self.object).iter().flat_map(conditions);
-        entries.any(|entry| entry.reason() == "RefNotPermitted" && entry.message().starts_with(&title))
+        entries.find(|entry| entry.reason() == reason && entry.message().starts_with(&title))
     }
 
     fn path(&self, rule: &Value, action: Result<Action<'a>, Cause>) -> Path<'a> {

@@ -1,13 +1,14 @@
-//! Explains a Gateway by the conditions and the certificates of its listeners.
+//! Explains a Gateway by the conditions and the certificates of its listeners, and a BackendTLSPolicy by its status.
 
 use api::Object;
 use api::gateway::{Gateway, Listener, ListenerProtocol, Resource};
-use api::typed::{Condition, List, Read, Secret};
+use api::skein_v1::Health;
+use api::typed::{Condition, ConditionStatus, List, Read, Secret};
 
 use crate::certificates::Usage;
 use crate::evidence;
 use crate::finding::{Cause, Finding, missing_link, softened};
-use crate::reader::Reader;
+use crate::reader::{Reader, condition};
 
 pub fn examine(reader: &Reader<'_>, object: &Object) -> Finding {
     let kind = Resource::Gateway.kind();
@@ -15,6 +16,10 @@ pub fn examine(reader: &Reader<'_>, object: &Object) -> Finding {
 
     if let Some(cause) = missing_class(reader, object) {
         return Finding::new("not served", [cause]);
+    }
+
+    if let Some(cause) = missing_address(object) {
+        return Finding::new("has no address", [cause]);
     }
 
     let mut causes = Vec::new();
@@ -34,6 +39,38 @@ pub fn examine(reader: &Reader<'_>, object: &Object) -> Finding {
     // Its own warnings only repeat what its listeners have said.
     causes.extend(overall.causes.into_iter().filter(|cause| cause.reason() != "RepeatingWarning"));
     Finding::new(format!("{working_count} of {} listeners have no problem", gateway.listeners.len()), causes)
+}
+
+fn missing_address(gateway: &Object) -> Option<Cause> {
+    let entry = condition(gateway, "Programmed", ConditionStatus::False)?;
+    if !matches!(entry.reason(), "AddressNotAssigned" | "AddressNotUsable") {
+        return None;
+    }
+
+    let message = format!("Gateway {} has no address. {}", gateway.name(), entry.message());
+    let remedy = format!("See 'skein address-pool ls' and 'skein describe quota -n {}'", gateway.namespace());
+    Some(Cause::failing(entry.reason(), &message).remedy(&remedy))
+}
+
+/// A BackendTLSPolicy has conditions for each Gateway whose routes use its Services.
+pub fn examine_policy(policy: &Object) -> Finding {
+    let ancestors = policy.list("/status/ancestors");
+    if ancestors.is_empty() {
+        let cause =
+            Cause::new(Health::Unknown, "NoEvidence", "No attached route uses a Service that it targets");
+        return Finding::new(
+            "not in use",
+            [cause.remedy("Compare its targetRefs with the backendRefs of the routes")],
+        );
+    }
+
+    let kind = Resource::TlsPolicy.kind();
+    let mut conditions =
+        ancestors.iter().flat_map(|ancestor| List::<Condition<'_>>::read(&ancestor["conditions"]));
+    match conditions.find_map(evidence::condition_cause) {
+        Some(cause) => Finding::new("not applied", [cause.remedy(&evidence::describe_remedy(kind, policy))]),
+        None => Finding::healthy("accepted"),
+    }
 }
 
 pub fn missing_class(reader: &Reader<'_>, gateway: &Object) -> Option<Cause> {

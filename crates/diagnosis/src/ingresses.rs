@@ -1,10 +1,12 @@
 //! Finds whether an Ingress is served, and what the proxy makes of its rules.
 
+mod lending;
 mod login;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use api::ingress::loans::{self, Loan};
 use api::ingress::{self as rules, NGINX_PREFIX};
 use api::typed::{Ingress, IngressBackend, IngressClass, Node, Secret};
 use api::{Kind, Object};
@@ -25,7 +27,8 @@ const SERVING_DELAY_SECONDS: i64 = 30;
 pub fn examine(reader: &Reader<'_>, ingress: &Object) -> Finding {
     let is_proxied = is_proxied(ingress);
     let causes = if is_proxied {
-        [rule_causes(reader, ingress), certificate_causes(reader, ingress)].concat()
+        [rule_causes(reader, ingress), sign_in_causes(reader, ingress), certificate_causes(reader, ingress)]
+            .concat()
     } else {
         Vec::from_iter(unserved_cause(reader, ingress))
     };
@@ -47,18 +50,22 @@ fn paths_of<'a>(reader: &Reader<'_>, ingress: &'a Object) -> Vec<Path<'a>> {
         None => Vec::new(),
     };
 
+    let needed_loans = loans::needed(ingress);
     let mut paths = Vec::new();
     for rule in spec.rules() {
         let host = if rule.host().is_empty() { "*" } else { rule.host() };
-        let obstacles = login_causes(rule.host());
+        let login_obstacles = login_causes(rule.host());
 
         for path in rule.http().paths() {
             let Some(action) = action(ingress, path.backend()) else { continue };
-            paths.push(Path {
-                route: format!("{host}{}", path.path()),
-                action,
-                obstacles: obstacles.clone(),
-            });
+
+            let mut obstacles = login_obstacles.clone();
+            let loan = Loan { borrower: ingress.namespace(), host: rule.host(), path: path.path() };
+            if needed_loans.contains(&loan) {
+                obstacles.extend(lending::cause(reader, ingress, loan));
+            }
+
+            paths.push(Path { route: format!("{host}{}", path.path()), action, obstacles });
         }
     }
 
@@ -158,6 +165,13 @@ fn compiled(reader: &Reader<'_>, ingress: &Object) -> Rc<Compiled> {
     }
 }
 
+fn sign_in_causes(reader: &Reader<'_>, ingress: &Object) -> Vec<Cause> {
+    let compiled = compiled(reader, ingress);
+    let hosts = Ingress::of(ingress).spec().rules().map(|rule| rule.host());
+
+    hosts.filter_map(|host| login::sign_in_cause(reader, ingress, &compiled.routes, host)).collect()
+}
+
 fn rule_causes(reader: &Reader<'_>, ingress: &Object) -> Vec<Cause> {
     let problems = if reader.may_list(Ingress::KIND, ingress.namespace()) {
         compiled(reader, ingress).problems.get(ingress.name()).cloned().unwrap_or_default()
@@ -194,27 +208,47 @@ fn compile(reader: &Reader<'_>, ingresses: &[Object]) -> Compiled {
 
     let mut routes = Routes::default();
     let mut problems = BTreeMap::new();
-    for mut ingress in served {
-        // A placeholder is neither a certificate nor a map of users.
-        ingress.set(&["spec", "tls"], Value::Null);
-        ingress.set_annotation(&format!("{NGINX_PREFIX}auth-secret-type"), "");
+    for ingress in served.iter().map(for_placeholders) {
+        let mut found = ingress::ingresses::add(&mut routes, &ingress, &mut lookup);
 
-        problems
-            .insert(ingress.name().to_string(), ingress::ingresses::add(&mut routes, &ingress, &mut lookup));
+        // Whether these are lent is checked for each path.
+        let needed = Vec::from_iter(loans::needed(&ingress));
+        found.extend(ingress::ingresses::add_borrowed(&mut routes, &ingress, &needed, &mut lookup));
+        problems.insert(ingress.name().to_string(), found);
+    }
+
+    let granted: Vec<Loan<'_>> = served.iter().flat_map(loans::granted).collect();
+    for borrower in lending::borrowers(reader, &granted).iter().map(for_placeholders) {
+        ingress::ingresses::add_borrowed(&mut routes, &borrower, &granted, &mut lookup);
     }
 
     Compiled { routes, problems }
 }
 
+/// A placeholder is neither a certificate nor a map of users.
+fn for_placeholders(ingress: &Object) -> Object {
+    let mut ingress = ingress.clone();
+    ingress.set(&["spec", "tls"], Value::Null);
+    ingress.set_annotation(&format!("{NGINX_PREFIX}auth-secret-type"), "");
+    ingress
+}
+
 fn certificate_causes(reader: &Reader<'_>, ingress: &Object) -> Vec<Cause> {
+    let borrowed = loans::borrowed_hosts(ingress);
+
     let mut causes = Vec::new();
     for entry in Ingress::of(ingress).spec().tls().filter(|entry| !entry.secret_name().is_empty()) {
+        let hosts: Vec<&str> = entry.hosts().filter(|host| !borrowed.contains(host)).collect();
+        if hosts.is_empty() && !entry.hosts().is_empty() {
+            continue;
+        }
+
         let usage = Usage {
             owner: ingress,
             title: "Ingress".into(),
             namespace: ingress.namespace(),
             secret: entry.secret_name(),
-            hosts: entry.hosts().collect(),
+            hosts,
         };
         causes.extend(usage.causes(reader));
     }

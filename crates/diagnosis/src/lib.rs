@@ -39,6 +39,7 @@ mod reader;
 mod rules;
 mod services;
 mod source;
+mod stack_mounts;
 mod summary;
 #[cfg(test)]
 mod tests;

@@ -2,16 +2,16 @@
 
 use api::gateway::Resource;
 use api::typed::{
-    AddressPool, CronJob, HorizontalPodAutoscaler, Ingress, Job, MutatingWebhookConfiguration, Node,
-    PersistentVolume, PersistentVolumeClaim, Pod, Service, ValidatingWebhookConfiguration,
+    AddressPool, Certificate, CronJob, HorizontalPodAutoscaler, Ingress, Job, MutatingWebhookConfiguration,
+    Node, PersistentVolume, PersistentVolumeClaim, Pod, Service, ValidatingWebhookConfiguration,
 };
 use api::{Kind, Object};
 
 use crate::finding::Finding;
 use crate::reader::Reader;
 use crate::{
-    address_pools, autoscalers, claims, evidence, gateway_routes, gateways, ingresses, jobs, nodes, pods,
-    services, webhooks, workloads,
+    address_pools, autoscalers, certificates, claims, evidence, gateway_routes, gateways, ingresses, jobs,
+    nodes, pods, services, webhooks, workloads,
 };
 
 type Rules = fn(&Reader<'_>, &Kind, &Object) -> Finding;
@@ -36,6 +36,7 @@ pub fn examine(reader: &Reader<'_>, kind: &Kind, object: &Object) -> Finding {
 fn rules(kind: &Kind) -> Option<Rules> {
     Some(match kind.id() {
         AddressPool::ID => |reader, _, pool| address_pools::examine(reader, pool),
+        Certificate::ID => certificates::examine,
         CronJob::ID => |reader, _, cron_job| jobs::examine_cron_job(reader, cron_job),
         HorizontalPodAutoscaler::ID => |reader, _, autoscaler| autoscalers::examine(reader, autoscaler),
         Ingress::ID => |reader, _, ingress| ingresses::examine(reader, ingress),
@@ -45,7 +46,7 @@ fn rules(kind: &Kind) -> Option<Rules> {
         }
         Node::ID => |reader, _, node| nodes::examine(reader, node),
         PersistentVolume::ID => |reader, _, volume| claims::examine_volume(reader, volume),
-        PersistentVolumeClaim::ID => |reader, _, claim| claims::examine_with_backup(reader, claim),
+        PersistentVolumeClaim::ID => |reader, _, claim| claims::examine_with_risks(reader, claim),
         Pod::ID => |reader, _, pod| pods::examine(reader, pod),
         Service::ID => |reader, _, service| services::examine(reader, service),
         _ if workloads::SERVING_KINDS.contains(&kind) => workloads::examine,
@@ -57,6 +58,7 @@ fn rules(kind: &Kind) -> Option<Rules> {
             Resource::GrpcRoute => {
                 |reader, _, route| gateway_routes::examine(reader, Resource::GrpcRoute, route)
             }
+            Resource::TlsPolicy => |_, _, policy| gateways::examine_policy(policy),
             Resource::Class | Resource::Grant => return None,
         },
     })

@@ -5,6 +5,8 @@ mod cluster;
 mod evidence;
 mod fixture;
 mod indirect;
+mod issuers;
+mod logins;
 mod pods;
 mod rights;
 mod routes;

@@ -65,8 +65,8 @@ fn health(outcomes: &Outcomes, last_success_ms_ago: Option<u64>) -> Health {
 fn remedy(status: u16) -> &'static str {
     match status {
         502 => {
-            "Check that the backend speaks the protocol that is set for it (backend-protocol or appProtocol), \
-             and read its log"
+            "Check that the backend speaks the protocol that is set for it (backend-protocol or appProtocol) \
+             and has the certificate that a BackendTLSPolicy expects, and read its log"
         }
         504 => "The backend responds too slowly or not at all: read its log, or raise the timeout",
         _ => "Read the backend's log",

@@ -20,7 +20,7 @@ const MIN_SILENCE_SECONDS: i64 = 30;
 const MAX_SILENCE_SECONDS: i64 = 300;
 
 /// The warnings that have rules of their own, or for which a status tells whether the fault lasts.
-const INTERPRETED: [&str; 29] = [
+const INTERPRETED: [&str; 32] = [
     "AddressPending",
     "AgentAway",
     "BackOff",
@@ -38,11 +38,14 @@ const INTERPRETED: [&str; 29] = [
     "NodeDead",
     "NodeNotReady",
     "NodeUnfit",
+    "OrderFailed",
+    "PathNotLent",
     "PortTaken",
     "ProvisioningFailed",
     "RebootFailed",
     "RolledBack",
     "RulesNotApplied",
+    "SelfCheckFailed",
     "Shadowed",
     "SharedHost",
     "Thawed",

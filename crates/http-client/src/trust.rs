@@ -73,6 +73,38 @@ impl Trust {
         Trust { accepts_expired: true, ..self }
     }
 
+    /// Checks everything but the certificate's names.
+    pub fn verify_chain(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let Some(anchors) = &self.anchors else { return Ok(()) };
+        let parsed = ParsedCertificate::try_from(certificate)?;
+
+        if anchors.configured.contains(certificate) {
+            if !self.accepts_expired {
+                verify_dates(certificate, now)?;
+            }
+        } else if anchors.roots.is_empty() && anchors.configured.is_empty() {
+            let advice = portable::packages::Package::CaCertificates.advice();
+            return Err(Error::General(format!("this node has no trusted CA certificates: {advice}")));
+        } else {
+            let algorithms = self.algorithms.all;
+            verify_server_cert_signed_by_trust_anchor(
+                &parsed,
+                &anchors.roots,
+                intermediates,
+                now,
+                algorithms,
+            )
+            .map_err(explain)?;
+        }
+
+        Ok(())
+    }
+
     /// The TLS settings of a client without a certificate.
     pub fn config(self) -> ClientConfig {
         self.builder().with_no_client_auth()
@@ -137,29 +169,11 @@ impl ServerCertVerifier for Trust {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(anchors) = &self.anchors else { return Ok(ServerCertVerified::assertion()) };
-        let parsed = ParsedCertificate::try_from(certificate)?;
-
-        if anchors.configured.contains(certificate) {
-            if !self.accepts_expired {
-                verify_dates(certificate, now)?;
-            }
-        } else if anchors.roots.is_empty() && anchors.configured.is_empty() {
-            let advice = portable::packages::Package::CaCertificates.advice();
-            return Err(Error::General(format!("this node has no trusted CA certificates: {advice}")));
-        } else {
-            let algorithms = self.algorithms.all;
-            verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                &anchors.roots,
-                intermediates,
-                now,
-                algorithms,
-            )
-            .map_err(explain)?;
+        if self.anchors.is_some() {
+            self.verify_chain(certificate, intermediates, now)?;
+            verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
         }
 
-        verify_server_name(&parsed, name)?;
         Ok(ServerCertVerified::assertion())
     }
 

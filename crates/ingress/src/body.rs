@@ -9,6 +9,10 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::{HeaderMap, StatusCode};
 
+use crate::mirror::Recorder;
+
+type FrameResult = Result<Frame<Bytes>, &'static str>;
+
 /// The progress of a request body.
 #[derive(Default)]
 pub struct Progress {
@@ -24,6 +28,10 @@ pub struct Upload {
     pub limit: u64,
     is_http2: bool,
     drops_trailers: bool,
+    /// Gets a copy of the data, for mirrors.
+    pub recorder: Option<Box<Recorder>>,
+    /// The body of a mirror's request, which has no source.
+    recorded: Option<Bytes>,
 }
 
 /// Drains an unfinished HTTP/2 body for a while, because some clients lose an early response if the stream is
@@ -44,7 +52,19 @@ impl Drop for Upload {
 impl Upload {
     pub fn new(body: Incoming, is_http2: bool) -> Upload {
         let source = (!body.is_end_stream()).then(|| (body, Arc::default()));
-        Upload { source, limit: u64::MAX, is_http2, drops_trailers: false }
+        Upload { source, limit: u64::MAX, is_http2, drops_trailers: false, recorder: None, recorded: None }
+    }
+
+    pub fn recorded(data: Bytes) -> Upload {
+        let recorded = (!data.is_empty()).then_some(data);
+        Upload {
+            source: None,
+            limit: u64::MAX,
+            is_http2: false,
+            drops_trailers: false,
+            recorder: None,
+            recorded,
+        }
     }
 
     /// Some servers merge trailers into the headers, which would let a client add identity headers.
@@ -52,22 +72,34 @@ impl Upload {
         self.drops_trailers = true;
     }
 
-    /// `None` for an empty body.
+    /// `None` unless a client sends a body.
     pub fn progress(&self) -> Option<Arc<Progress>> {
         self.source.as_ref().map(|(_, progress)| progress.clone())
     }
-}
 
-impl Body for Upload {
-    type Data = Bytes;
-    type Error = &'static str;
+    /// A body that fails or grows too large is not mirrored.
+    fn record(&mut self, frame: Option<&FrameResult>) {
+        let Some(mut recorder) = self.recorder.take() else { return };
+        let data = match frame {
+            Some(Ok(frame)) => frame.data_ref(),
+            Some(Err(_)) => return,
+            None => None,
+        };
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        let Upload { source: Some((body, progress)), limit, drops_trailers, .. } = self.get_mut() else {
-            return Poll::Ready(None);
+        if data.is_some_and(|data| !recorder.append(data)) {
+            return;
+        }
+
+        if data.is_none() || self.is_end_stream() {
+            recorder.finish();
+        } else {
+            self.recorder = Some(recorder);
+        }
+    }
+
+    fn poll_source(&mut self, cx: &mut Context<'_>) -> Poll<Option<FrameResult>> {
+        let Upload { source: Some((body, progress)), limit, drops_trailers, .. } = self else {
+            return Poll::Ready(self.recorded.take().map(Frame::data).map(Ok));
         };
 
         let fail = |status| progress.error_status.get_or_init(|| status).canonical_reason().unwrap_or("");
@@ -82,12 +114,26 @@ impl Body for Upload {
             if fits { Ok(frame) } else { Err(fail(StatusCode::PAYLOAD_TOO_LARGE)) }
         }))
     }
+}
+
+impl Body for Upload {
+    type Data = Bytes;
+    type Error = &'static str;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<FrameResult>> {
+        let frame = ready!(self.poll_source(cx));
+        self.record(frame.as_ref());
+        Poll::Ready(frame)
+    }
 
     fn is_end_stream(&self) -> bool {
-        self.source.as_ref().is_none_or(|(body, _)| body.is_end_stream())
+        self.recorded.is_none() && self.source.as_ref().is_none_or(|(body, _)| body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.source.as_ref().map_or(SizeHint::with_exact(0), |(body, _)| body.size_hint())
+        match &self.source {
+            Some((body, _)) => body.size_hint(),
+            None => SizeHint::with_exact(self.recorded.as_ref().map_or(0, Bytes::len) as u64),
+        }
     }
 }

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use hyper::body::Incoming;
-use hyper::{Request, Response, StatusCode};
+use hyper::body::{Body, Incoming};
+use hyper::header::{CONTENT_LENGTH, HOST, HeaderValue, TRANSFER_ENCODING};
+use hyper::http::request::Parts;
+use hyper::{Request, Response, StatusCode, Uri, Version};
 
 use crate::body::Upload;
-use crate::log::Entry;
-use crate::settings::Settings;
+use crate::settings::{Protocol, Settings};
 use crate::upstream::{Dialer, Endpoint, IDLE_TIMEOUT, Lease};
 
 /// The maximum number of endpoints that one request tries.
@@ -36,10 +37,11 @@ impl Pool {
         mut request: Request<Upload>,
         settings: &Settings,
         dialer: &Dialer,
-        entry: &mut Entry,
+        last_endpoint: &mut Option<Arc<str>>,
     ) -> Result<(Response<Incoming>, Lease), StatusCode> {
         let progress = request.body().progress();
-        let may_retry = progress.is_none() && request.method().is_idempotent();
+        let may_retry =
+            progress.is_none() && request.body().is_end_stream() && request.method().is_idempotent();
 
         // Round robin: begin at the next endpoint, and wrap around.
         let start = self.next_index.fetch_add(1, Relaxed) % self.endpoints.len().max(1);
@@ -56,7 +58,7 @@ impl Pool {
                 continue;
             }
 
-            entry.endpoint = Some(endpoint.name.clone());
+            *last_endpoint = Some(endpoint.name.clone());
             failure = StatusCode::BAD_GATEWAY;
 
             // The failure of a reused connection does not mean that the endpoint is down, so retry once on a
@@ -133,6 +135,22 @@ async fn await_with_progress<F: Future>(
     }
 
     None
+}
+
+/// Converts the request to the backend's HTTP version.
+pub fn backend_request(mut head: Parts, body: Upload, protocol: Protocol) -> Option<Request<Upload>> {
+    let mut uri = Uri::builder().path_and_query(head.uri.path_and_query()?.clone());
+    if protocol.http2 {
+        uri = uri
+            .scheme(if protocol.tls { "https" } else { "http" })
+            .authority(head.headers.remove(HOST)?.as_bytes());
+    } else if !body.is_end_stream() && !head.headers.contains_key(CONTENT_LENGTH) {
+        head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+    }
+
+    head.uri = uri.build().ok()?;
+    head.version = Version::HTTP_11;
+    Some(Request::from_parts(head, body))
 }
 
 fn copy_request(request: &Request<Upload>) -> Request<Upload> {

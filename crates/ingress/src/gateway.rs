@@ -13,11 +13,13 @@
 //! - An ExternalName backend is refused, because a route becomes attached through too many objects to check
 //!   it at its write.
 
+mod features;
 mod filters;
 mod listeners;
 mod routes;
 pub(crate) mod rules;
 pub mod status;
+mod tls_policies;
 
 use std::sync::Arc;
 
@@ -26,13 +28,16 @@ use api::{Kind, Object};
 
 pub use listeners::{GatewayPlan, ListenerPlan, plan_gateways};
 pub use routes::{ListenerId, RoutePlan, plan_route};
+pub use tls_policies::{PolicyPlan, plan_policy};
 
 /// The objects that a plan depends on. The caller plans again when one that was read changes.
 pub trait Inputs {
-    /// A Namespace or a Service.
+    /// A Namespace, a Service or a ConfigMap.
     fn object(&mut self, kind: &Kind, namespace: &str, name: &str) -> Option<Arc<Object>>;
 
     fn grants(&mut self, namespace: &str) -> Vec<Grant>;
+
+    fn tls_policies(&mut self, namespace: &str) -> Vec<Arc<PolicyPlan>>;
 
     /// `None` if it does not exist, or belongs to another controller.
     fn gateway(&mut self, namespace: &str, name: &str) -> Option<Arc<GatewayPlan>>;
@@ -49,9 +54,14 @@ pub struct Problem {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Reason {
     AddressNotAssigned,
+    AddressNotUsable,
     BackendNotFound,
+    Conflicted,
     HostnameConflict,
     Invalid,
+    /// skein's own, for a route.
+    InvalidBackendTLSPolicy,
+    InvalidCACertificateRef,
     InvalidCertificateRef,
     InvalidKind,
     InvalidParameters,
@@ -59,18 +69,20 @@ pub enum Reason {
     ListenersNotValid,
     NoMatchingListenerHostname,
     NoMatchingParent,
+    NoValidCACertificate,
     NotAllowedByListeners,
     Pending,
     PortUnavailable,
     ProtocolConflict,
     RefNotPermitted,
+    TargetNotFound,
     UnsupportedAddress,
     UnsupportedProtocol,
     UnsupportedValue,
 }
 
 impl Reason {
-    fn because(self, message: impl Into<String>) -> Problem {
+    pub fn because(self, message: impl Into<String>) -> Problem {
         Problem { reason: self, message: message.into() }
     }
 }

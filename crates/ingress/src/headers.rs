@@ -1,13 +1,15 @@
 //! Filters headers and adds the forwarding headers. What a client claims about its own origin is never passed
 //! on as trusted.
 
-use std::sync::Arc;
+use std::net::SocketAddrV4;
+use std::sync::{Arc, OnceLock};
 
 use hyper::Version;
 use hyper::header::{CONNECTION, COOKIE, HOST, HeaderMap, HeaderName, HeaderValue, TE, UPGRADE};
 use hyper::http::request::Parts;
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::entrance::Entrance;
 use crate::framing::ConnectionFlags;
 use crate::origin::Origin;
 use crate::settings::Settings;
@@ -25,6 +27,11 @@ pub struct Client {
     pub origin: Origin,
     /// The port that it connected to.
     pub port: u16,
+    /// What the node has translated to the proxy's socket.
+    pub destination: Option<SocketAddrV4>,
+    pub entrance: Entrance,
+    /// The name in its TLS handshake.
+    pub server_name: OnceLock<String>,
     pub flags: Arc<ConnectionFlags>,
     pub _slot: OwnedSemaphorePermit,
     pub _entry: crate::clients::Entry,

@@ -1,6 +1,7 @@
 //! Compiles Ingresses into [`Routes`]. If two claim the same host and path, the older one wins.
 
 mod annotations;
+mod borrowed;
 mod canary;
 mod forward_auth;
 
@@ -8,6 +9,7 @@ use std::sync::Arc;
 
 use api::Object;
 use api::ingress::access::restrictions;
+use api::ingress::loans;
 use api::typed::Secret;
 use hyper::StatusCode;
 use regex::Regex;
@@ -22,6 +24,7 @@ use crate::target::canonical;
 use crate::totals::Counter;
 use crate::{certificates, rewrite};
 use annotations::Annotations;
+pub use borrowed::add_borrowed;
 
 const OPERATORS: [char; 11] = ['(', '[', '{', '*', '+', '?', '|', '^', '$', '\\', ')'];
 const UNAVAILABLE: StatusCode = StatusCode::SERVICE_UNAVAILABLE;
@@ -31,8 +34,9 @@ pub fn host_keys(ingress: &Object) -> Vec<String> {
     let tls = ingress.list("/spec/tls");
     let is_default = !has_rules(ingress) || tls.iter().any(|entry| entry["hosts"][0].is_null());
     let tls_hosts = tls.iter().filter_map(|entry| entry["hosts"].as_array()).flatten().map(host_key);
+    let borrowed_hosts = loans::borrowed_hosts(ingress).into_iter().map(String::from);
 
-    rule_hosts(ingress).chain(tls_hosts).chain(is_default.then(String::new)).collect()
+    rule_hosts(ingress).chain(borrowed_hosts).chain(tls_hosts).chain(is_default.then(String::new)).collect()
 }
 
 /// The problems of an Ingress that do not depend on other objects.
@@ -50,6 +54,7 @@ pub fn problems_of(mut ingress: Object) -> Vec<String> {
 }
 
 /// Adds an Ingress and returns messages about its problems. Add the oldest first, and canaries last.
+/// The hosts that it borrows are left to [`add_borrowed`].
 pub fn add(routes: &mut Routes, ingress: &Object, lookup: &mut Lookup<'_>) -> Vec<String> {
     if api::ingress::is_canary(ingress) {
         return canary::add(routes, ingress);
@@ -117,7 +122,20 @@ impl Compiler<'_> {
 
     fn add_certificates(&mut self, lookup: &mut Lookup<'_>) {
         let ingress = self.ingress;
+        let borrowed = loans::borrowed_hosts(ingress);
+
         for tls in ingress.list("/spec/tls") {
+            let mut tls_hosts: Vec<String> =
+                tls["hosts"].as_array().into_iter().flatten().map(host_key).collect();
+            if tls_hosts.is_empty() {
+                tls_hosts.extend(rule_hosts(ingress).chain([String::new()]));
+            }
+
+            tls_hosts.retain(|host| !borrowed.contains(host.as_str()));
+            if tls_hosts.is_empty() {
+                continue;
+            }
+
             let name = tls["secretName"].as_str().filter(|name| !name.is_empty());
             let loaded =
                 name.map(|name| certificates::load(lookup(Secret::KIND, ingress.namespace(), name)?));
@@ -127,12 +145,6 @@ impl Compiler<'_> {
                 && api::ingress::issuer(ingress).is_none()
             {
                 self.problems.push(format!("The Ingress has no certificate: {reason}"));
-            }
-
-            let mut tls_hosts: Vec<String> =
-                tls["hosts"].as_array().into_iter().flatten().map(host_key).collect();
-            if tls_hosts.is_empty() {
-                tls_hosts.extend(rule_hosts(ingress).chain([String::new()]));
             }
 
             let certificate = loaded.and_then(Result::ok);
@@ -166,6 +178,13 @@ impl Compiler<'_> {
         } else if !is_pattern && self.routes.regex_hosts.contains(&key) {
             also_match_as_pattern(&mut route.path);
         }
+
+        self.insert_unless_taken(host, spec, route);
+    }
+
+    fn insert_unless_taken(&mut self, host: &Value, spec: &Value, route: Route) {
+        let key = host_key(host);
+        let host_routes = self.routes.by_host.entry(key.clone()).or_default();
 
         match host_routes.iter().find(|other| other.is_from_ingress() && other.path.is_same(&route.path)) {
             Some(other) => self.problems.push(format!(
@@ -209,6 +228,7 @@ impl Compiler<'_> {
             auth_backend: common.auth_backend,
             split: Split::single(self.routes.add_backend(backend)).into(),
             canary: None,
+            mirrors: Arc::default(),
         })
     }
 
@@ -288,8 +308,14 @@ fn service_port(ingress: &Object, backend: &Value) -> Option<ServicePort> {
     })
 }
 
-/// Each path, with the host of its rule.
+/// Like [`all_paths`], without those on borrowed hosts.
 fn paths(ingress: &Object) -> impl Iterator<Item = (&Value, &Value)> {
+    let borrowed = loans::borrowed_hosts(ingress);
+    all_paths(ingress).filter(move |(host, _)| !borrowed.contains(host.as_str().unwrap_or("")))
+}
+
+/// Each path, with the host of its rule.
+fn all_paths(ingress: &Object) -> impl Iterator<Item = (&Value, &Value)> {
     ingress.list("/spec/rules").iter().flat_map(|rule| {
         let paths = rule["http"]["paths"].as_array().into_iter().flatten();
         paths.map(move |path| (&rule["host"], path))
@@ -308,8 +334,11 @@ fn host_key(host: &Value) -> String {
     host.as_str().unwrap_or("").trim_start_matches('*').into()
 }
 
+/// Without the borrowed ones.
 fn rule_hosts(ingress: &Object) -> impl Iterator<Item = String> {
-    ingress.list("/spec/rules").iter().map(|rule| host_key(&rule["host"]))
+    let borrowed = loans::borrowed_hosts(ingress);
+    let keys = ingress.list("/spec/rules").iter().map(|rule| host_key(&rule["host"]));
+    keys.filter(move |key| !borrowed.contains(key.as_str()))
 }
 
 /// The keys of the hosts that the default backend applies to.

@@ -5,10 +5,13 @@
 
 pub mod acme;
 mod auth;
+mod backend_tls;
 mod body;
 mod certificates;
 pub mod clients;
 mod clock;
+mod cors;
+mod entrance;
 mod filters;
 mod forward;
 mod framing;
@@ -20,6 +23,7 @@ pub mod ingresses;
 mod listen;
 mod log;
 mod matching;
+mod mirror;
 mod origin;
 mod outcomes;
 mod passwords;
@@ -42,6 +46,7 @@ mod upstream;
 mod workers;
 
 pub use auth::{AuthLocation, AuthServer, Reach};
+pub use entrance::{Entrance, Entrances};
 pub use listen::{bind, serve};
 pub use outcomes::Outcomes;
 pub use port::Port;

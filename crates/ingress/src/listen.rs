@@ -5,12 +5,13 @@ use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use rustls::ServerConfig;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use socket2::{Domain, Socket, Type};
@@ -21,6 +22,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::clients::{self, Clients, Connection, Requests, StreamExecutor, UNREAD_TIMEOUT};
 use crate::clock;
+use crate::entrance::{Entrance, original_destination};
 use crate::framing::{MAX_HEAD_BYTES, StrictStream};
 use crate::headers::Client;
 use crate::origin::Origin;
@@ -66,13 +68,20 @@ pub async fn serve(
 ) -> io::Result<()> {
     let listener = TcpListener::from_std(listener)?;
     let tls =
-        port.has_tls.then(|| acceptor(proxy.clone(), port.number)).transpose().map_err(io::Error::other)?;
+        port.has_tls.then(|| tls_config(proxy.clone(), port.number)).transpose().map_err(io::Error::other)?;
     loop {
         let Ok((stream, peer)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
         let Some(_slot) = CLIENTS.acquire_slot(&proxy.slots, peer.ip()).await else { continue };
+
+        let destination = original_destination(&stream);
+        let Some(entrance) = proxy.entrance_of(destination) else { continue };
+        let port = match (&entrance, destination) {
+            (Entrance::Gateway(_), Some(destination)) => Port { number: destination.port(), ..port },
+            _ => port,
+        };
 
         let worker = workers.choose();
         let Ok(stream) = worker.adopt(stream) else { continue };
@@ -94,8 +103,16 @@ pub async fn serve(
             }
 
             let origin = Origin::of_connection(peer.ip(), port, header);
-            let client =
-                Arc::new(Client { origin, port: port.number, flags: Arc::default(), _slot, _entry: entry });
+            let client = Arc::new(Client {
+                origin,
+                port: port.number,
+                destination,
+                entrance,
+                server_name: OnceLock::new(),
+                flags: Arc::default(),
+                _slot,
+                _entry: entry,
+            });
 
             // Boxed separately, so that a plain connection does not allocate the TLS state.
             let _ = match tls {
@@ -124,25 +141,26 @@ fn log_rejection(peer: IpAddr, error: HeaderError) {
 #[derive(Debug)]
 struct CertificateResolver {
     proxy: Arc<Proxy>,
+    entrance: Entrance,
     port: u16,
 }
 
 impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.proxy.certificate(self.port, hello.server_name().unwrap_or(""))
+        self.proxy.certificate(&self.entrance, self.port, hello.server_name().unwrap_or(""))
     }
 }
 
-fn acceptor(proxy: Arc<Proxy>, port: u16) -> Result<TlsAcceptor, rustls::Error> {
-    let resolver = Arc::new(CertificateResolver { proxy, port });
-    let builder =
-        rustls::ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+/// The settings for the shared entrance.
+fn tls_config(proxy: Arc<Proxy>, port: u16) -> Result<Arc<ServerConfig>, rustls::Error> {
+    let resolver = Arc::new(CertificateResolver { proxy, entrance: Entrance::Shared, port });
+    let builder = ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
     let mut config =
         builder.with_safe_default_protocol_versions()?.with_no_client_auth().with_cert_resolver(resolver);
     config.alpn_protocols = ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();
     config.ticketer = rustls::crypto::ring::Ticketer::new()?;
 
-    Ok(Arc::new(config).into())
+    Ok(Arc::new(config))
 }
 
 async fn serve_plain(proxy: Arc<Proxy>, client: Arc<Client>, stream: Connection) -> io::Result<()> {
@@ -157,9 +175,22 @@ async fn serve_tls(
     proxy: Arc<Proxy>,
     client: Arc<Client>,
     stream: Connection,
-    tls: TlsAcceptor,
+    mut config: Arc<ServerConfig>,
 ) -> io::Result<()> {
-    let stream = timeout(CLIENT_TIMEOUT, tls.accept(stream)).await??;
+    if client.entrance != Entrance::Shared {
+        let resolver = CertificateResolver {
+            proxy: proxy.clone(),
+            entrance: client.entrance.clone(),
+            port: client.port,
+        };
+        Arc::make_mut(&mut config).cert_resolver = Arc::new(resolver);
+    }
+
+    let stream = timeout(CLIENT_TIMEOUT, TlsAcceptor::from(config).accept(stream)).await??;
+    if let Some(name) = stream.get_ref().1.server_name() {
+        client.server_name.get_or_init(|| name.trim_end_matches('.').into());
+    }
+
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
     serve_http(proxy, client, stream.get_ref().0.requests(), stream, is_http2).await;
     Ok(())

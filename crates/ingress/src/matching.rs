@@ -10,11 +10,14 @@ use percent_encoding::percent_decode_str;
 use regex::bytes::Regex as BytesRegex;
 use regex::{Regex, RegexBuilder};
 
+use crate::entrance::Entrance;
+
 /// The memory limit of one compiled regular expression.
 const MAX_PATTERN_BYTES: usize = 1 << 20;
 
 /// What routing reads of a request.
 pub struct RequestKey<'a> {
+    pub entrance: &'a Entrance,
     pub host: &'a str,
     pub port: u16,
     /// Normalized.

@@ -4,7 +4,7 @@ mod authenticate;
 mod exchange;
 mod response;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddrV4};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,12 +19,13 @@ use tokio::sync::Semaphore;
 
 use crate::acme::CHALLENGE_PATH;
 use crate::body::Upload;
+use crate::entrance::{Entrance, Entrances};
 use crate::filters::HeaderFilter;
 use crate::headers::Client;
 use crate::log::{Entry, Log};
 use crate::matching::RequestKey;
 use crate::routes::{BackendId, Routes};
-use crate::table::Table;
+use crate::table::{HostGroups, Table};
 use crate::target;
 use crate::upstream::{Dialer, Endpoints};
 use authenticate::Protected;
@@ -66,13 +67,28 @@ impl Proxy {
         self.table_mut().proxies = proxies;
     }
 
+    pub fn set_entrances(&self, entrances: Entrances) {
+        self.table_mut().entrances = entrances;
+    }
+
+    pub(crate) fn entrance_of(&self, destination: Option<SocketAddrV4>) -> Option<Entrance> {
+        self.table().entrances.of(destination).cloned()
+    }
+
+    /// Whether the client's address has been released, or has changed its owner, since it connected.
+    fn has_lost_entrance(&self, client: &Client) -> bool {
+        client.destination.is_some()
+            && self.table().entrances.of(client.destination) != Some(&client.entrance)
+    }
+
     /// How a request would be handled, for comparing two proxies in tests.
     #[doc(hidden)]
-    pub fn explain(&self, host: &str, port: u16, path: &str) -> String {
+    pub fn explain(&self, entrance: &Entrance, host: &str, port: u16, path: &str) -> String {
         let host_groups = self.table().select(host);
         let (head, ()) = Request::new(()).into_parts();
 
-        let route = host_groups.find(&RequestKey { host, port, path, head: &head }).map(|found| {
+        let request = RequestKey { entrance, host, port, path, head: &head };
+        let route = host_groups.find(&request).map(|found| {
             let endpoint_names = |backend: BackendId| -> Vec<Arc<str>> {
                 let endpoints = found.group.ready_pool(backend).into_iter().flat_map(|pool| &pool.endpoints);
                 endpoints.map(|endpoint| endpoint.name.clone()).collect()
@@ -91,7 +107,7 @@ impl Proxy {
             format!("{} {backends:?}", found.route.owner)
         });
 
-        let certificate = host_groups.certificate(port, host).map(|pair| pair.cert.clone());
+        let certificate = host_groups.certificate(entrance, port, host).map(|pair| pair.cert.clone());
         format!("{route:?} {} {certificate:?}", host_groups.has_tls())
     }
 
@@ -119,8 +135,28 @@ impl Proxy {
         proxies.use_proxy_protocol && proxies.ranges.contains(peer)
     }
 
-    pub(crate) fn certificate(&self, port: u16, server_name: &str) -> Option<Arc<CertifiedKey>> {
-        self.table().select(server_name).certificate(port, server_name)
+    pub(crate) fn certificate(
+        &self,
+        entrance: &Entrance,
+        port: u16,
+        server_name: &str,
+    ) -> Option<Arc<CertifiedKey>> {
+        self.table().select(server_name).certificate(entrance, port, server_name)
+    }
+
+    /// Whether the TLS handshake has selected another of a Gateway's listeners than the request's host does.
+    fn is_misdirected(&self, client: &Client, host: &str, host_groups: &HostGroups<'_>) -> bool {
+        let Some(server_name) = client.server_name.get().filter(|name| *name != host) else { return false };
+        let Some((host_key, requested)) = host_groups.tls_listener(&client.entrance, client.port) else {
+            return false;
+        };
+
+        let name_groups = self.table().select(server_name);
+        let Some((name_key, connected)) = name_groups.tls_listener(&client.entrance, client.port) else {
+            return false;
+        };
+
+        requested.detects_misdirection && requested.gateway == connected.gateway && host_key != name_key
     }
 
     fn table_mut(&self) -> RwLockWriteGuard<'_, Table> {
@@ -157,7 +193,8 @@ impl Proxy {
         };
 
         let mut response = outcome.unwrap_or_else(|status| {
-            let should_close = status == BAD_REQUEST && version != Version::HTTP_2;
+            let should_close = [BAD_REQUEST, StatusCode::MISDIRECTED_REQUEST].contains(&status)
+                && version != Version::HTTP_2;
             local_response(status, should_close.then(|| (CONNECTION, HeaderValue::from_static("close"))))
         });
 
@@ -179,6 +216,10 @@ impl Proxy {
             return Err(BAD_REQUEST);
         }
 
+        if self.has_lost_entrance(client) {
+            return Err(StatusCode::MISDIRECTED_REQUEST);
+        }
+
         let authority = authority.clone();
         let host = target::host(&authority);
         let path = target::canonical(head.uri.path()).ok_or(BAD_REQUEST)?;
@@ -190,8 +231,15 @@ impl Proxy {
         }
 
         let host_groups = self.table().select(&host);
-        let request_key = RequestKey { host: &host, port: client.port, path: &path, head };
-        let found = host_groups.find(&request_key).ok_or(StatusCode::NOT_FOUND)?;
+        let request_key =
+            RequestKey { entrance: &client.entrance, host: &host, port: client.port, path: &path, head };
+        let found = host_groups.find(&request_key);
+        let is_for_ingress = found.as_ref().is_some_and(|found| found.route.is_from_ingress());
+        if !is_for_ingress && self.is_misdirected(client, &host, &host_groups) {
+            return Err(StatusCode::MISDIRECTED_REQUEST);
+        }
+
+        let found = found.ok_or(StatusCode::NOT_FOUND)?;
         entry.counter = Some(found.route.counter.clone());
 
         let handler = found.route.handler.as_ref().map_err(|status| *status)?;
@@ -213,7 +261,10 @@ impl Proxy {
             admission = Some(granted);
         }
 
-        let mut response = exchange.forward(&found, handler, entry).await?;
+        let mut response = match &handler.settings.cors {
+            Some(cors) => Box::pin(exchange.forward_with_cors(cors, &found, handler, entry)).await?,
+            None => exchange.forward(&found, handler, entry).await?,
+        };
         if let Some(admission) = admission {
             admission.set_cookies(response.status(), response.headers_mut());
         }

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use api::gateway::is_standard_port;
 use hyper::Request;
 
-use crate::auth::{AuthServer, AuthTarget};
+use crate::auth::{AuthServer, AuthTarget, ForwardAuth};
+use crate::entrance::Entrance;
 use crate::filters::Scheme;
 use crate::matching::{PathKind, RequestKey};
 use crate::routes::{Backend, Route, Routes, Scope, ServicePort};
@@ -62,7 +63,7 @@ pub fn review(routes: &Routes) -> Vec<Finding> {
 
 /// Whether it is a Gateway's route on a port that Ingresses use too.
 fn shares_ports(route: &Route) -> bool {
-    matches!(route.scope, Scope::Listener { port, .. } if is_standard_port(port))
+    matches!(route.scope, Scope::Listener { entrance: Entrance::Shared, port, .. } if is_standard_port(port))
 }
 
 fn is_identical(route: &Route, ingress: &Route) -> bool {
@@ -98,7 +99,8 @@ fn auth_loop(routes: &Routes, host: &str, protected: &Route) -> Option<Finding> 
     let scheme = scheme.unwrap_or(Scheme::Https);
     let path = auth.path_and_query.literal_start().split('?').next()?;
     let (head, ()) = Request::new(()).into_parts();
-    let request = RequestKey { host, port: scheme.default_port(), path, head: &head };
+    let request =
+        RequestKey { entrance: &Entrance::Shared, host, port: scheme.default_port(), path, head: &head };
 
     let server = routes.route_for(host, &request).or_else(|| routes.default_for(host, &request))?;
     server.handler.as_ref().ok()?.settings.auth.as_ref()?;
@@ -128,10 +130,7 @@ pub enum AuthDestination {
 
 /// Follows the `auth-url` of the Ingress `NAMESPACE/NAME` for the host of one of its rules. `None` if it has none.
 pub fn auth_destination(routes: &Routes, owner: &str, rule_host: &str) -> Option<AuthDestination> {
-    let key = rule_host.trim_start_matches('*');
-    let host_routes = routes.by_host.get(key).into_iter().flatten().chain(routes.defaults.get(key));
-    let mut own_routes = host_routes.filter(|route| &*route.owner == owner);
-    let auth = own_routes.find_map(|route| route.handler.as_ref().ok()?.settings.auth.as_ref())?;
+    let auth = forward_auth_of(routes, owner, rule_host)?;
 
     let (host, scheme) = match &auth.target {
         AuthTarget::Server { server, .. } => return Some(AuthDestination::Server(server.clone())),
@@ -145,7 +144,13 @@ pub fn auth_destination(routes: &Routes, owner: &str, rule_host: &str) -> Option
         format!("{}://{}{path}", scheme.as_str(), if host.is_empty() { "$host" } else { host.as_str() });
 
     let (head, ()) = Request::new(()).into_parts();
-    let request = RequestKey { host: &host, port: scheme.default_port(), path, head: &head };
+    let request = RequestKey {
+        entrance: &Entrance::Shared,
+        host: &host,
+        port: scheme.default_port(),
+        path,
+        head: &head,
+    };
     let Some(Ok(handler)) = ingress_route_for(routes, &request).map(|route| &route.handler) else {
         return Some(AuthDestination::Unserved { url });
     };
@@ -158,6 +163,41 @@ pub fn auth_destination(routes: &Routes, owner: &str, rule_host: &str) -> Option
         Backend::Service(port) => Some(AuthDestination::Backend(port.clone())),
         Backend::Auth(_) => None,
     }
+}
+
+fn forward_auth_of<'a>(routes: &'a Routes, owner: &str, rule_host: &str) -> Option<&'a ForwardAuth> {
+    let key = rule_host.trim_start_matches('*');
+    let host_routes = routes.by_host.get(key).into_iter().flatten().chain(routes.defaults.get(key));
+    let mut own_routes = host_routes.filter(|route| &*route.owner == owner);
+
+    own_routes.find_map(|route| route.handler.as_ref().ok()?.settings.auth.as_ref())
+}
+
+/// The host and path of the `auth-signin` of the Ingress `NAMESPACE/NAME`, if they need a login themselves.
+pub fn protected_sign_in(routes: &Routes, owner: &str, rule_host: &str) -> Option<String> {
+    let url = forward_auth_of(routes, owner, rule_host)?.sign_in.as_ref()?.start_for_host(rule_host);
+    let url = url.split(['?', '#']).next()?;
+    let (host, path) = match url.split_once("//") {
+        Some((_, rest)) => rest.find('/').map_or((rest, "/"), |slash| rest.split_at(slash)),
+        None => (rule_host, url),
+    };
+
+    // A host that only a wildcard matches may be served elsewhere.
+    if host != rule_host && !routes.by_host.contains_key(host) {
+        return None;
+    }
+
+    let (head, ()) = Request::new(()).into_parts();
+    let request = RequestKey {
+        entrance: &Entrance::Shared,
+        host,
+        port: Scheme::Https.default_port(),
+        path,
+        head: &head,
+    };
+    let handler = ingress_route_for(routes, &request)?.handler.as_ref().ok()?;
+
+    handler.settings.auth.is_some().then(|| format!("{host}{path}"))
 }
 
 /// Tries the hosts of Ingresses in the proxy's order.

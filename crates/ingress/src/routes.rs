@@ -13,8 +13,11 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::CertificateDer;
 
 use crate::auth::AuthServer;
+use crate::backend_tls::BackendTls;
 use crate::certificates;
+use crate::entrance::Entrance;
 use crate::matching::{Conditions, PathMatch, RequestKey};
+use crate::mirror::Mirror;
 use crate::settings::{Protocol, Settings};
 use crate::split::{Canary, Split};
 use crate::totals::Counter;
@@ -40,15 +43,16 @@ pub struct ServicePort {
 }
 
 /// An index into [`Routes::backends`].
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct BackendId(pub(crate) usize);
 
 /// Where a route accepts requests.
 #[derive(Clone)]
 pub enum Scope {
-    /// Ports 80 and 443.
+    /// Ports 80 and 443 of the shared entrance.
     Ingress,
     Listener {
+        entrance: Entrance,
         port: u16,
         /// The hosts that belong to more specific listeners of the same Gateway.
         excluded: Arc<[Hostname]>,
@@ -75,6 +79,7 @@ pub struct Handler {
     pub auth_backend: Option<BackendId>,
     pub split: Arc<Split>,
     pub canary: Option<Arc<Canary>>,
+    pub mirrors: Arc<[Mirror]>,
 }
 
 impl Route {
@@ -97,9 +102,11 @@ impl Route {
 
     fn matches(&self, request: &RequestKey<'_>) -> bool {
         let is_in_scope = match &self.scope {
-            Scope::Ingress => is_standard_port(request.port),
-            Scope::Listener { port, excluded } => {
-                *port == request.port && !excluded.iter().any(|hostname| hostname.matches(request.host))
+            Scope::Ingress => *request.entrance == Entrance::Shared && is_standard_port(request.port),
+            Scope::Listener { entrance, port, excluded } => {
+                entrance == request.entrance
+                    && *port == request.port
+                    && !excluded.iter().any(|hostname| hostname.matches(request.host))
             }
         };
 
@@ -109,7 +116,12 @@ impl Route {
 
 /// The certificates of a Gateway's listener.
 pub struct ListenerCertificates {
+    /// The `NAMESPACE/NAME` of the Gateway.
+    pub gateway: String,
+    pub entrance: Entrance,
+    pub detects_misdirection: bool,
     pub port: u16,
+    /// Empty if none can be loaded.
     pub choices: Vec<Arc<CertifiedKey>>,
 }
 
@@ -125,6 +137,7 @@ pub struct Routes {
     pub(crate) ingress_certificates: HashMap<String, Option<Arc<CertifiedKey>>>,
     pub(crate) listener_certificates: HashMap<String, Vec<ListenerCertificates>>,
     pub backends: Vec<Backend>,
+    pub(crate) backend_tls: HashMap<BackendId, BackendTls>,
 }
 
 impl Routes {
@@ -132,10 +145,9 @@ impl Routes {
     pub fn certificates(&self) -> impl Iterator<Item = (&str, &CertificateDer<'static>)> {
         let of_ingresses =
             self.ingress_certificates.iter().filter_map(|(host, pair)| Some((host, pair.as_ref()?)));
-        let of_listeners = self
-            .listener_certificates
-            .iter()
-            .filter_map(|(host, listeners)| Some((host, listeners.first()?.choices.first()?)));
+        let of_listeners = self.listener_certificates.iter().filter_map(|(host, listeners)| {
+            Some((host, listeners.iter().find_map(|listener| listener.choices.first())?))
+        });
 
         of_ingresses.chain(of_listeners).filter_map(|(host, pair)| Some((host.as_str(), pair.cert.first()?)))
     }
@@ -175,14 +187,30 @@ impl Routes {
         self.defaults.get(key).filter(|route| route.matches(request))
     }
 
-    pub(crate) fn certificate_for(&self, key: &str, port: u16, host: &str) -> Option<Arc<CertifiedKey>> {
+    pub(crate) fn tls_listener(
+        &self,
+        key: &str,
+        entrance: &Entrance,
+        port: u16,
+    ) -> Option<&ListenerCertificates> {
+        let listeners = self.listener_certificates.get(key)?;
+        listeners.iter().find(|listener| listener.entrance == *entrance && listener.port == port)
+    }
+
+    pub(crate) fn certificate_for(
+        &self,
+        key: &str,
+        entrance: &Entrance,
+        port: u16,
+        host: &str,
+    ) -> Option<Arc<CertifiedKey>> {
         if port == HTTPS_PORT
+            && *entrance == Entrance::Shared
             && let Some(Some(certificate)) = self.ingress_certificates.get(key)
         {
             return Some(certificate.clone());
         }
 
-        let listener = self.listener_certificates.get(key)?.iter().find(|listener| listener.port == port)?;
-        certificates::choose(&listener.choices, host)
+        certificates::choose(&self.tls_listener(key, entrance, port)?.choices, host)
     }
 }

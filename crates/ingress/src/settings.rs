@@ -8,6 +8,7 @@ use api::ingress::proxies::Ranges;
 use hyper::header::HeaderValue;
 
 use crate::auth::ForwardAuth;
+use crate::cors::Cors;
 use crate::filters::{HeaderFilters, PathChange, Redirect};
 use crate::passwords::Users;
 
@@ -59,6 +60,7 @@ pub struct Settings {
     pub host: Option<HeaderValue>,
     pub prefix: Option<HeaderValue>,
     pub headers: HeaderFilters,
+    pub cors: Option<Cors>,
 
     pub max_body_bytes: u64,
     pub connect_timeout: Duration,
@@ -86,6 +88,7 @@ impl Default for Settings {
             host: None,
             prefix: None,
             headers: HeaderFilters::default(),
+            cors: None,
             max_body_bytes: u64::MAX,
             connect_timeout: CONNECT_TIMEOUT,
             response_timeout: RESPONSE_TIMEOUT,

@@ -11,13 +11,13 @@ use crate::routes::BackendId;
 
 /// Spreads numbers evenly over a range, so that even a few requests follow the weights.
 #[derive(Default)]
-struct Sequence(AtomicU64);
+pub struct Sequence(AtomicU64);
 
 impl Sequence {
     /// 2^64 divided by the golden ratio.
     const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
-    fn next_below(&self, limit: u64) -> u64 {
+    pub fn next_below(&self, limit: u64) -> u64 {
         let fraction = self.0.fetch_add(Sequence::STEP, Relaxed).wrapping_add(Sequence::STEP);
         ((u128::from(fraction) * u128::from(limit)) >> 64) as u64
     }

@@ -9,9 +9,10 @@ use api::ingress::proxies::TrustedProxies;
 use rustls::sign::CertifiedKey;
 
 use crate::certificates;
+use crate::entrance::{Entrance, Entrances};
 use crate::forward::Pool;
 use crate::matching::RequestKey;
-use crate::routes::{BackendId, Route, Routes};
+use crate::routes::{BackendId, ListenerCertificates, Route, Routes};
 use crate::target::HostKeys;
 use crate::upstream::{Endpoint, EndpointKey, Endpoints};
 
@@ -37,6 +38,7 @@ pub struct Table {
     /// Groups share the connections to an endpoint, and a new group keeps them.
     endpoints: HashMap<EndpointKey, Weak<Endpoint>>,
     pub proxies: TrustedProxies,
+    pub entrances: Entrances,
 }
 
 impl Table {
@@ -62,7 +64,8 @@ impl Table {
 
         let mut pools = Vec::with_capacity(backends.len());
         for (index, Endpoints { protocol, ready, lost, reach }) in backends.into_iter().enumerate() {
-            let key_of = |address| EndpointKey { address, protocol, reach: reach.clone() };
+            let tls = routes.backend_tls.get(&BackendId(index));
+            let key_of = |address| EndpointKey { address, protocol, reach: reach.clone(), tls: tls.cloned() };
             for address in lost {
                 if let Some(endpoint) = self.endpoints.get(&key_of(address)).and_then(Weak::upgrade) {
                     endpoint.is_lost.store(true, Relaxed);
@@ -170,9 +173,14 @@ impl HostGroups<'_> {
             .any(|(key, group)| !key.is_empty() && group.routes.ingress_certificates.contains_key(key))
     }
 
-    pub fn certificate(&self, port: u16, host: &str) -> Option<Arc<CertifiedKey>> {
+    /// The most specific HTTPS listener for the host, with its key.
+    pub fn tls_listener(&self, entrance: &Entrance, port: u16) -> Option<(&str, &ListenerCertificates)> {
+        self.groups().find_map(|(key, group)| Some((key, group.routes.tls_listener(key, entrance, port)?)))
+    }
+
+    pub fn certificate(&self, entrance: &Entrance, port: u16, host: &str) -> Option<Arc<CertifiedKey>> {
         let certificate =
-            self.groups().find_map(|(key, group)| group.routes.certificate_for(key, port, host));
+            self.groups().find_map(|(key, group)| group.routes.certificate_for(key, entrance, port, host));
         certificate.or_else(|| certificates::FALLBACK.clone())
     }
 }

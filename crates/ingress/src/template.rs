@@ -88,6 +88,18 @@ impl Template {
         }
     }
 
+    /// The start of the text, as far as it is the same for all HTTPS requests to a host.
+    pub fn start_for_host(&self, host: &str) -> String {
+        let known_parts = self.0.iter().map_while(|part| match part {
+            Part::Text(text) => Some(text.as_str()),
+            Part::Variable(Variable::Host | Variable::Authority) => Some(host),
+            Part::Variable(Variable::Scheme) => Some("https"),
+            Part::Variable(_) => None,
+        });
+
+        known_parts.collect()
+    }
+
     pub fn expand(&self, values: &Values<'_>) -> String {
         let uri = &values.head.uri;
         let request_uri = uri.path_and_query().map_or("/", |target| target.as_str());

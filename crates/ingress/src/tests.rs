@@ -1,6 +1,7 @@
 //! Tests of the proxy with real clients and backends on loopback.
 
 mod auth;
+mod borrowed;
 mod canaries;
 mod gateway;
 mod rewrites;
@@ -30,7 +31,7 @@ use crate::matching::RequestKey;
 use crate::routes::Route;
 use crate::target::HostKeys;
 use crate::{
-    Address, Backend, Dialer, Endpoints, Port, Proxy, Routes, ServicePort, clock, ingresses, target,
+    Address, Backend, Dialer, Endpoints, Entrance, Port, Proxy, Routes, ServicePort, clock, ingresses, target,
 };
 
 /// Each with the password "open sesame".
@@ -65,7 +66,7 @@ fn add_ingress(routes: &mut Routes, ingress: &Object) -> String {
 impl Routes {
     fn find(&self, host: &str, path: &str) -> Option<&Route> {
         let (head, ()) = Request::new(()).into_parts();
-        let request = RequestKey { host, port: 80, path, head: &head };
+        let request = RequestKey { entrance: &Entrance::Shared, host, port: 80, path, head: &head };
         let keys = [HostKeys(host).exact(), HostKeys(host).wildcard(), Some(HostKeys::ALL)];
 
         let route = keys.iter().flatten().find_map(|key| self.route_for(key, &request));

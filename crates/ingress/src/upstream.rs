@@ -22,9 +22,10 @@ use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 use crate::auth::Reach;
+use crate::backend_tls::BackendTls;
 use crate::body::Upload;
-use crate::clock;
 use crate::settings::Protocol;
+use crate::{clock, mirror};
 
 /// Closes a connection 30 seconds after its peer has become unreachable.
 pub const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
@@ -58,21 +59,26 @@ pub struct EndpointKey {
     pub address: Address,
     pub protocol: Protocol,
     pub reach: Option<Arc<Reach>>,
+    pub tls: Option<BackendTls>,
 }
 
 /// Opens connections to backends.
+#[derive(Clone)]
 pub struct Dialer {
     /// For HTTP/1 and for HTTP/2.
     tls: [TlsConnector; 2],
     /// Trusts the node's root certificates, which are loaded on first use.
     verifying_tls: OnceCell<TlsConnector>,
     slots: Arc<Semaphore>,
+    /// The connections that mirrors open count separately, so that no other request waits for them.
+    mirror_slots: Arc<Semaphore>,
+    pub(crate) mirror_copies: Arc<Semaphore>,
     /// The pod address blocks of dead nodes.
     pub(crate) dead_blocks: tokio::sync::watch::Sender<Vec<api::prefix::Ipv4Net>>,
 }
 
 impl Dialer {
-    /// Creates a dialer that is limited to `connections` open connections.
+    /// Creates a dialer that is limited to `connections` open connections, and an eighth as many for mirrors.
     pub fn new(tls: &ClientConfig, connections: usize) -> Dialer {
         let connector_for = |protocol: &str| {
             let mut tls = tls.clone();
@@ -84,8 +90,14 @@ impl Dialer {
             tls: ["http/1.1", "h2"].map(connector_for),
             verifying_tls: OnceCell::new(),
             slots: Arc::new(Semaphore::new(connections)),
+            mirror_slots: Arc::new(Semaphore::new(connections.div_ceil(8))),
+            mirror_copies: Arc::new(Semaphore::new(mirror::MAX_COPIES)),
             dead_blocks: Default::default(),
         }
+    }
+
+    pub(crate) fn for_mirrors(&self) -> Dialer {
+        Dialer { slots: self.mirror_slots.clone(), ..self.clone() }
     }
 
     async fn verifying_tls(&self) -> io::Result<&TlsConnector> {
@@ -132,6 +144,7 @@ pub struct Endpoint {
     address: Address,
     pub protocol: Protocol,
     reach: Option<Arc<Reach>>,
+    tls: Option<BackendTls>,
     pub is_lost: AtomicBool,
     pooled: Mutex<Vec<Pooled>>,
 }
@@ -144,9 +157,9 @@ pub struct Lease {
 }
 
 impl Endpoint {
-    pub fn new(EndpointKey { address, protocol, reach }: EndpointKey) -> Endpoint {
+    pub fn new(EndpointKey { address, protocol, reach, tls }: EndpointKey) -> Endpoint {
         let name = format!("{}:{}", address.0, address.1).into();
-        Endpoint { name, address, protocol, reach, is_lost: false.into(), pooled: Mutex::default() }
+        Endpoint { name, address, protocol, reach, tls, is_lost: false.into(), pooled: Mutex::default() }
     }
 
     fn pooled(&self) -> MutexGuard<'_, Vec<Pooled>> {
@@ -203,7 +216,9 @@ impl Endpoint {
 
         let slot = dialer.slots.clone().acquire_owned().await.map_err(io::Error::other)?;
         let stream = self.connect().await?;
-        let sender = if self.protocol.tls {
+        let sender = if let Some(tls) = &self.tls {
+            self.handshake(tls.connect(stream, self.protocol.http2).await?, slot).await
+        } else if self.protocol.tls {
             let name = self.address.0.clone().try_into().map_err(io::Error::other)?;
             let connector = match self.reach {
                 Some(_) => dialer.verifying_tls().await?,
@@ -302,8 +317,12 @@ mod tests {
     async fn pool_prefers_a_connection_of_the_same_thread() {
         let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = ("127.0.0.1".into(), server.local_addr().unwrap().port());
-        let endpoint =
-            Arc::new(Endpoint::new(EndpointKey { address, protocol: Protocol::default(), reach: None }));
+        let endpoint = Arc::new(Endpoint::new(EndpointKey {
+            address,
+            protocol: Protocol::default(),
+            reach: None,
+            tls: None,
+        }));
         let workers = Workers::start(2.try_into().unwrap()).unwrap();
 
         let connect_on = |worker: &Worker| {

@@ -8,6 +8,7 @@ pub mod distant_nodes;
 pub mod encryption;
 pub mod fabric;
 pub mod gateway;
+pub mod gateway_addresses;
 pub mod ingress;
 pub mod ipv6;
 pub mod joins;

@@ -1,17 +1,20 @@
 //! Traefik, Prometheus and Patroni use the API from pods with their tokens, while the database's node is killed.
 //! `scripts/setup.sh programs` installs them.
 
+mod acme_accounts;
 mod backups;
 mod dns_challenge;
 mod docker;
 mod gateway;
 mod helm;
 mod infrastructure;
+mod lent_paths;
 mod logs;
 mod oidc;
 mod operators;
 mod routing;
 mod runtime_class;
+mod scheduler;
 mod stack;
 mod webhook;
 

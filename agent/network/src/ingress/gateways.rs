@@ -1,5 +1,6 @@
 //! Keeps the plans of Gateways and routes current. A change plans only the routes that have read the changed object.
 
+pub(super) mod addresses;
 pub mod statuses;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,13 +8,13 @@ use std::sync::Arc;
 
 use agent_cluster::store::object_cache::{Key, ObjectCache};
 use agent_cluster::store::{list_shared, shared_object};
-use api::gateway::{Class, Gateway, Grant, Resource, Route};
+use api::gateway::{Class, Gateway, Grant, Resource, Route, TlsPolicy};
 use api::kinds::Kind;
-use api::{Object, keys};
+use api::{Object, definitions, keys};
 use control::features;
-use ingress::Port;
-use ingress::gateway::{self, GatewayPlan, Inputs, ListenerId, ListenerPlan, RoutePlan};
-use raft_store::View;
+use ingress::gateway::{self, GatewayPlan, Inputs, ListenerId, ListenerPlan, PolicyPlan, RoutePlan};
+use ingress::{Entrance, Port};
+use raft_store::{Version, View};
 
 use super::changes::{Cursor, Readers};
 
@@ -21,12 +22,17 @@ pub struct Gateways {
     classes: ObjectCache<Class>,
     specs: ObjectCache<Gateway>,
     route_specs: [ObjectCache<Route>; 2],
+    policy_specs: ObjectCache<TlsPolicy>,
     cursor: Cursor,
+    version: Option<Version>,
     plans: BTreeMap<Key, Arc<GatewayPlan>>,
-    /// The served listeners, each with its Gateway and its index there.
+    /// The served listeners, each with its Gateway and its index there. Conflicted ones are included, because their
+    /// status reports on their certificates.
     listeners: BTreeMap<Key, (Arc<GatewayPlan>, usize)>,
     /// Each with the keys that it was planned from.
     routes: BTreeMap<Key, (RoutePlan, BTreeSet<Key>)>,
+    policies: BTreeMap<Key, (Arc<PolicyPlan>, BTreeSet<Key>)>,
+    /// The routes and the policies.
     readers: Readers<Key>,
     attached_routes: BTreeMap<ListenerId, usize>,
     /// The objects whose stored status may differ from the one that their plan implies.
@@ -52,6 +58,20 @@ fn grants_key(namespace: &str) -> Key {
     keys::prefix(Resource::Grant.kind(), Some(namespace)).into_bytes()
 }
 
+/// Stands for the plans of all BackendTLSPolicies of a namespace.
+fn policies_key(namespace: &str) -> Key {
+    keys::prefix(Resource::TlsPolicy.kind(), Some(namespace)).into_bytes()
+}
+
+pub(super) fn class_definition_key() -> String {
+    let kind = Resource::Class.kind();
+    definitions::key(kind.group, kind.plural)
+}
+
+fn namespace_of(key: &[u8]) -> &str {
+    std::str::from_utf8(key).ok().and_then(keys::namespace_of).unwrap_or("")
+}
+
 fn resource_of(key: &[u8]) -> Option<Resource> {
     let (group, plural) = keys::resource(std::str::from_utf8(key).ok()?)?;
     if group != api::gateway::GROUP {
@@ -74,10 +94,13 @@ impl Gateways {
             specs: ObjectCache::of(Resource::Gateway.kind(), Gateway::of),
             route_specs: Resource::ROUTES
                 .map(|resource| ObjectCache::of(resource.kind(), move |object| Route::of(resource, object))),
+            policy_specs: ObjectCache::of(Resource::TlsPolicy.kind(), TlsPolicy::of),
             cursor: Cursor::default(),
+            version: None,
             plans: BTreeMap::new(),
             listeners: BTreeMap::new(),
             routes: BTreeMap::new(),
+            policies: BTreeMap::new(),
             readers: Readers::default(),
             attached_routes: BTreeMap::new(),
             outdated_statuses: BTreeSet::new(),
@@ -95,11 +118,17 @@ impl Gateways {
         Some((gateway, &gateway.listeners[*index]))
     }
 
-    /// The port of each served listener, with the listener's key.
+    /// The node's port for each served listener, with the listener's key.
     pub fn ports(&self) -> impl Iterator<Item = (Port, &Key)> {
-        self.listeners.iter().map(|(key, (gateway, index))| {
+        self.listeners.iter().filter_map(|(key, (gateway, index))| {
             let listener = &gateway.listeners[*index];
-            (Port { number: listener.spec.port, has_tls: listener.has_tls() }, key)
+            let port = match gateway.entrance {
+                Entrance::Shared => Port { number: listener.spec.port, has_tls: listener.has_tls() },
+                Entrance::Gateway(_) if listener.has_tls() => Port::HTTPS,
+                Entrance::Gateway(_) => Port::HTTP,
+            };
+
+            listener.is_served().then_some((port, key))
         })
     }
 
@@ -110,8 +139,13 @@ impl Gateways {
             return BTreeSet::new();
         }
 
+        if self.version.replace(view.version()) != Some(view.version()) {
+            self.outdate_shared_statuses();
+        }
+
         let mut stale_routes = BTreeSet::new();
         let mut are_gateways_stale = self.follow_inputs(view, &mut stale_routes);
+        self.follow_policies(view, &mut stale_routes);
         self.classes.advance_to(view, |_, _, _| are_gateways_stale = true);
         self.specs.advance_to(view, |_, _, _| are_gateways_stale = true);
         for specs in &mut self.route_specs {
@@ -135,27 +169,28 @@ impl Gateways {
         changed_keys
     }
 
-    /// Adds the routes that have read a changed object. Returns whether the Gateways may have read one.
+    /// Adds the routes and policies that have read a changed object. Returns whether the Gateways may have read one.
     fn follow_inputs(&mut self, view: &View, stale_routes: &mut BTreeSet<Key>) -> bool {
         let Some(changed_keys) = self.cursor.advance(view) else {
-            stale_routes.extend(self.routes.keys().cloned());
+            stale_routes.extend(self.routes.keys().chain(self.policies.keys()).cloned());
             self.outdate_all_statuses();
             return true;
         };
 
+        let class_definition = class_definition_key();
         let mut has_new_grants = false;
         for key in changed_keys {
             match resource_of(key) {
                 Some(Resource::Grant) => {
-                    let namespace = std::str::from_utf8(key).ok().and_then(keys::namespace_of).unwrap_or("");
-                    stale_routes.extend(self.readers.of(&grants_key(namespace)));
+                    stale_routes.extend(self.readers.of(&grants_key(namespace_of(key))));
                     has_new_grants = true;
                 }
                 // Another program may have overwritten the status.
                 Some(_) => {
                     self.outdated_statuses.insert(key.to_vec());
                 }
-                None if self.routes.is_empty() => {}
+                None if key == class_definition.as_bytes() => self.outdate_shared_statuses(),
+                None if self.routes.is_empty() && self.policies.is_empty() => {}
                 None => stale_routes.extend(self.readers.of(key)),
             }
         }
@@ -163,11 +198,43 @@ impl Gateways {
         has_new_grants
     }
 
+    /// Plans the policies that have changed or are among `stale_keys`, and replaces them there with their routes.
+    fn follow_policies(&mut self, view: &View, stale_keys: &mut BTreeSet<Key>) {
+        if view.version() < features::GATEWAY_ADDRESSES {
+            return;
+        }
+
+        let mut stale_policies: BTreeSet<Key> =
+            stale_keys.iter().filter(|key| self.policies.contains_key(*key)).cloned().collect();
+        self.policy_specs.advance_to(view, |key, _, _| stale_policies.extend([key.clone()]));
+
+        for key in stale_policies {
+            stale_keys.remove(&key);
+            stale_keys.extend(self.readers.of(&policies_key(namespace_of(&key))));
+            self.plan_policy(key, view);
+        }
+    }
+
+    fn plan_policy(&mut self, key: Key, view: &View) {
+        if let Some((_, read_keys)) = self.policies.remove(&key) {
+            self.readers.remove(&key, read_keys);
+        }
+
+        let Some(spec) = self.policy_specs.get(&key) else { return };
+        let mut inputs = ViewInputs::new(view, self);
+        let plan = gateway::plan_policy(spec, &mut inputs);
+        let read_keys = inputs.read_keys;
+
+        self.readers.add(&key, &read_keys);
+        self.outdated_statuses.insert(key.clone());
+        self.policies.insert(key, (plan.into(), read_keys));
+    }
+
     /// Listeners can conflict, so all Gateways are planned together. Returns the keys of those whose plan has changed.
     fn plan_gateways(&mut self, view: &View) -> Vec<Key> {
         let ours =
             self.specs.values().filter_map(|gateway| Some((gateway, self.class_of(gateway)?))).collect();
-        let new_plans = gateway::plan_gateways(ours, &mut ViewInputs::new(view, &self.plans));
+        let new_plans = gateway::plan_gateways(ours, &mut ViewInputs::new(view, self));
 
         let mut old_plans = std::mem::take(&mut self.plans);
         let mut changed_keys = Vec::new();
@@ -196,8 +263,11 @@ impl Gateways {
         let mut changed_keys = BTreeSet::new();
 
         for (gateway_key, plan) in &self.plans {
-            for (index, listener) in
-                plan.listeners.iter().enumerate().filter(|(_, listener)| listener.is_served())
+            for (index, listener) in plan
+                .listeners
+                .iter()
+                .enumerate()
+                .filter(|(_, listener)| listener.is_served() || listener.conflict().is_some())
             {
                 let key = listener_key(gateway_key, listener);
                 if !old_listeners.remove(&key).is_some_and(|(old_plan, _)| Arc::ptr_eq(&old_plan, plan)) {
@@ -216,17 +286,26 @@ impl Gateways {
         if let Some((old_plan, read_keys)) = self.routes.remove(key) {
             self.readers.remove(key, read_keys);
             self.count_attachments(&old_plan, -1);
+            self.outdate_policy_statuses(&old_plan);
         }
 
         let Some(spec) = self.route_specs.iter().find_map(|specs| specs.get(key)) else { return };
-        let mut inputs = ViewInputs::new(view, &self.plans);
+        let mut inputs = ViewInputs::new(view, self);
         let plan = gateway::plan_route(spec, &mut inputs);
         let read_keys = inputs.read_keys;
 
         self.readers.add(key, &read_keys);
         self.count_attachments(&plan, 1);
+        self.outdate_policy_statuses(&plan);
         self.outdated_statuses.insert(key.clone());
         self.routes.insert(key.clone(), (plan, read_keys));
+    }
+
+    fn outdate_policy_statuses(&mut self, route: &RoutePlan) {
+        for policy in route.policies() {
+            let key = keys::object(Resource::TlsPolicy.kind(), &policy.namespace, &policy.name);
+            self.outdated_statuses.insert(key.into_bytes());
+        }
     }
 
     fn count_attachments(&mut self, plan: &RoutePlan, change: isize) {
@@ -245,13 +324,13 @@ impl Gateways {
 /// Reads a plan's inputs from the store, and records their keys.
 struct ViewInputs<'a> {
     view: &'a View,
-    plans: &'a BTreeMap<Key, Arc<GatewayPlan>>,
+    gateways: &'a Gateways,
     read_keys: BTreeSet<Key>,
 }
 
 impl<'a> ViewInputs<'a> {
-    fn new(view: &'a View, plans: &'a BTreeMap<Key, Arc<GatewayPlan>>) -> ViewInputs<'a> {
-        ViewInputs { view, plans, read_keys: BTreeSet::new() }
+    fn new(view: &'a View, gateways: &'a Gateways) -> ViewInputs<'a> {
+        ViewInputs { view, gateways, read_keys: BTreeSet::new() }
     }
 }
 
@@ -269,9 +348,17 @@ impl Inputs for ViewInputs<'_> {
         grants.iter().filter_map(|grant| Grant::of(grant)).collect()
     }
 
+    fn tls_policies(&mut self, namespace: &str) -> Vec<Arc<PolicyPlan>> {
+        let prefix = policies_key(namespace);
+        self.read_keys.insert(prefix.clone());
+
+        let entries = self.gateways.policies.range(prefix.clone()..);
+        entries.take_while(|(key, _)| key.starts_with(&prefix)).map(|(_, (plan, _))| plan.clone()).collect()
+    }
+
     fn gateway(&mut self, namespace: &str, name: &str) -> Option<Arc<GatewayPlan>> {
         let key = gateway_key(namespace, name);
         self.read_keys.insert(plan_key(&key));
-        self.plans.get(&key).cloned()
+        self.gateways.plans.get(&key).cloned()
     }
 }

@@ -9,9 +9,10 @@ use std::sync::Arc;
 
 use agent_cluster::store::object_cache::Key;
 use agent_objects::objects::sealed::Cipher;
-use api::keys;
+use api::ingress::loans::{self, Loan};
 use api::kinds::Kind;
 use api::typed::{ConfigMap, Pod, Secret};
+use api::{Object, keys};
 use ingress::{Backend, Endpoints, Routes, ingresses, review};
 use raft_store::View;
 
@@ -303,15 +304,7 @@ impl Group {
 
         for (member, key) in members.iter().cloned() {
             let mut lookup = |kind: &Kind, namespace: &str, name: &str| {
-                let key = keys::object(kind, namespace, name).into_bytes();
-                let entry = view.get(&key);
-                group.inputs.insert(key);
-
-                let entry = entry
-                    .ok_or_else(|| format!("{} {name} not found in namespace {namespace}", kind.kind))?;
-                group.has_undecrypted_secret |=
-                    kind == Secret::KIND && (cipher.is_empty() || cipher.is_outdated(view));
-                cipher.read(entry).map_err(|error| error.to_string())
+                group.read_input(view, cipher, kind, namespace, name)
             };
 
             match member {
@@ -322,8 +315,8 @@ impl Group {
                         .extend(problems.into_iter().map(|problem| (key.clone(), "Invalid", problem)));
                 }
                 Member::Route(plan) => plan.add_to(&mut routes),
-                Member::Listener(_, plan) => {
-                    if let Err(error) = plan.add_certificates(&mut routes, &mut lookup) {
+                Member::Listener(gateway, plan) => {
+                    if let Err(error) = plan.add_certificates(gateway, &mut routes, &mut lookup) {
                         group.certificate_errors.push((key.clone(), error));
                     }
                 }
@@ -334,6 +327,8 @@ impl Group {
             group.members.push(key);
         }
 
+        group.add_borrowed_paths(&mut routes, &members, view, cipher);
+
         for finding in review::review(&routes) {
             if let Some((_, key)) = members.iter().find(|(member, _)| member.is_subject_of(&finding)) {
                 group.faults.push((key.clone(), finding.reason, finding.message));
@@ -342,6 +337,53 @@ impl Group {
 
         group.routes = routes.into();
         group
+    }
+
+    /// Reads a Secret or a ConfigMap, and notes that the routes depend on it.
+    fn read_input(
+        &mut self,
+        view: &View,
+        cipher: &Cipher,
+        kind: &Kind,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Object, String> {
+        let key = keys::object(kind, namespace, name).into_bytes();
+        let entry = view.get(&key);
+        self.inputs.insert(key);
+
+        let entry =
+            entry.ok_or_else(|| format!("{} {name} not found in namespace {namespace}", kind.kind))?;
+        self.has_undecrypted_secret |=
+            kind == Secret::KIND && (cipher.is_empty() || cipher.is_outdated(view));
+        cipher.read(entry).map_err(|error| error.to_string())
+    }
+
+    /// A lender and its borrowers share a host, so they are in one group.
+    fn add_borrowed_paths(
+        &mut self,
+        routes: &mut Routes,
+        members: &[(Member<'_>, Key)],
+        view: &View,
+        cipher: &Cipher,
+    ) {
+        let objects = members.iter().filter_map(|(member, key)| match member {
+            Member::Ingress(object) => Some((*object, key)),
+            _ => None,
+        });
+        let granted: Vec<Loan<'_>> = objects.clone().flat_map(|(object, _)| loans::granted(object)).collect();
+
+        for (object, key) in objects {
+            let mut lookup = |kind: &Kind, namespace: &str, name: &str| {
+                self.read_input(view, cipher, kind, namespace, name)
+            };
+            let problems = ingresses::add_borrowed(routes, object, &granted, &mut lookup);
+            self.faults.extend(problems.into_iter().map(|problem| (key.clone(), "Invalid", problem)));
+            self.owners.resize(routes.backends.len(), key.clone());
+
+            let missing = loans::needed(object).into_iter().filter(|loan| !loan.is_among(&granted));
+            self.faults.extend(missing.map(|loan| (key.clone(), "PathNotLent", loan.refusal())));
+        }
     }
 
     fn resolve_backends(&mut self, backends: &Backends, view: &View) -> Vec<Endpoints> {

@@ -1,4 +1,4 @@
-//! The Ingress proxy's resources on this node: its threads, its ports, its log file, and at most half of the
+//! The Ingress proxy's resources on this node: its threads, its ports, its log file, and about half of the
 //! file descriptors.
 
 mod sockets;

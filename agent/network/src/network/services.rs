@@ -38,6 +38,7 @@ struct ServiceSpec {
     ports: Vec<Port>,
     network: NetworkChoice,
     traffic: Traffic,
+    is_of_gateway: bool,
 }
 
 #[derive(PartialEq)]
@@ -242,7 +243,9 @@ impl Services {
             local: self.endpoints(&port.name, &slices, network, |node| node == node_name),
         });
 
-        Some(Service { id: spec.id.clone(), vip: spec.vip, ports: ports.collect(), traffic })
+        let ports =
+            if spec.is_of_gateway { ports.filter_map(gateway_port).collect() } else { ports.collect() };
+        Some(Service { id: spec.id.clone(), vip: spec.vip, ports, traffic })
     }
 
     fn endpoints(
@@ -277,6 +280,16 @@ impl Services {
     }
 }
 
+/// Only the node that translates a connection knows which Gateway it was for, so it never goes to another node's proxy.
+/// A node without a proxy translates nothing, and its clients reach the holder as external ones do.
+fn gateway_port(port: ServicePort) -> Option<ServicePort> {
+    if port.local.is_empty() {
+        return None;
+    }
+
+    Some(ServicePort { node_port: None, endpoints: port.local.clone(), ..port })
+}
+
 fn service_spec(service: &Object) -> Option<ServiceSpec> {
     if service.label(PROXY_NAME_LABEL).is_some() {
         return None;
@@ -300,6 +313,7 @@ fn service_spec(service: &Object) -> Option<ServiceSpec> {
         ports: ports.collect(),
         network: NetworkChoice::of(service),
         traffic: traffic(service),
+        is_of_gateway: api::gateway::address::is_service(service),
     })
 }
 

@@ -1,4 +1,4 @@
-//! Answers for the Ingress address while its holder's agent is stopped and no leader exists to move it.
+//! Answers for an address of the proxy while its holder's agent is stopped and no leader exists to move it.
 //!
 //! Only an agent answers ARP for that address. A node steps in only if the holder's kernel responds, which
 //! shows that the two are not partitioned and that the silence is real.
@@ -13,6 +13,7 @@ use agent_cluster::store::object_cache::ObjectCache;
 use agent_cores::timing::HOLDER_ROUND;
 use agent_members::members::probe::kernel_responds;
 use api::typed::Service;
+use futures_util::future::join_all;
 use netfabric::arp;
 use tracing::{debug, info};
 
@@ -27,15 +28,16 @@ pub async fn run(cluster: Arc<Cluster>, ingress: IngressState) {
     let mut leadership = cluster.store.leadership();
     while leadership.wait_for(|current| current.leader.is_none()).await.is_ok() {
         tokio::select! {
-            () = substitute(&cluster, &ingress) => {}
+            () = substitute_all(&cluster, &ingress) => {}
             _ = leadership.wait_for(|current| current.leader.is_some()) => {}
         }
     }
 }
 
-async fn substitute(cluster: &Cluster, ingress: &IngressState) {
+/// Covers the Ingress address and those of Gateways.
+async fn substitute_all(cluster: &Cluster, ingress: &IngressState) {
     let mut assignments = ObjectCache::of(Service::KIND, |service| {
-        if !api::ingress::is_service(service) {
+        if !api::balancer::is_served_by_proxy(service) {
             return None;
         }
 
@@ -43,16 +45,35 @@ async fn substitute(cluster: &Cluster, ingress: &IngressState) {
         Some((address, holder.to_owned()))
     });
 
+    assignments.advance_to(&cluster.store.view(), |_, _, _| {});
+    loop {
+        let current: Vec<(Ipv4Addr, String)> = assignments.values().cloned().collect();
+        let substitutes =
+            join_all(current.iter().map(|(address, holder)| substitute(cluster, ingress, *address, holder)));
+        let until_changed = async {
+            let mut has_changed = false;
+            while !has_changed {
+                tokio::time::sleep(HOLDER_ROUND).await;
+                assignments.advance_to(&cluster.store.view(), |_, _, _| has_changed = true);
+            }
+        };
+
+        tokio::select! {
+            _ = substitutes, if !current.is_empty() => {}
+            () = until_changed => {}
+        }
+    }
+}
+
+async fn substitute(cluster: &Cluster, ingress: &IngressState, address: Ipv4Addr, holder: &str) {
     let mut routed_pools = RoutedPools::new();
     let mut silent_rounds = 0;
     loop {
         tokio::time::sleep(HOLDER_ROUND).await;
-        assignments.advance_to(&cluster.store.view(), |_, _, _| {});
         routed_pools.follow(&cluster.store.view());
 
-        let Some((address, holder)) = assignments.values().next().cloned() else { continue };
         if routed_pools.contains(address) {
-            if can_replace(cluster, ingress, &holder).await
+            if can_replace(cluster, ingress, holder).await
                 && let Ok(Err(error)) = blocking(move || netfabric::routed::substitute(address)).await
             {
                 debug!(%error, %address, "cannot export the Ingress address in place of its holder");
@@ -61,7 +82,7 @@ async fn substitute(cluster: &Cluster, ingress: &IngressState) {
         }
 
         silent_rounds =
-            if is_abandoned(cluster, ingress, address, &holder).await { silent_rounds + 1 } else { 0 };
+            if is_abandoned(cluster, ingress, address, holder).await { silent_rounds + 1 } else { 0 };
 
         let suspects = cluster.suspects();
         let members = cluster.roster.all().into_iter().map(|member| member.node_id());

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use agent_cluster::store::{TransactionBuilder, list_shared, shared_object};
 use api::errors::ApiError;
+use api::ingress::loans::{self, BORROWED_HOSTS, LEND_PATHS};
 use api::ingress::{self, REPLACES_TRAEFIK, TRAEFIK};
 use api::typed::{Certificate, Ingress, IngressClass, Issuer, Service};
 use api::{Kind, Object, keys};
@@ -22,11 +23,69 @@ pub(super) fn as_object_refs(objects: &[Arc<Object>]) -> Vec<&Object> {
 }
 
 /// Completes an Ingress, and makes concurrent checks of hosts start again if it affects them.
-pub fn admit_ingress(old: Option<&Object>, new: &mut Object, view: &View) -> TransactionBuilder {
+pub fn admit_ingress(
+    old: Option<&Object>,
+    new: &mut Object,
+    view: &View,
+) -> Result<TransactionBuilder, ApiError> {
     mark_traefik(old, new, view);
 
+    if view.version() >= features::LENT_PATHS {
+        mark_borrowed(old, new, view);
+    } else if [LEND_PATHS, BORROWED_HOSTS].iter().any(|name| new.annotation(name).is_some()) {
+        return Err(needs_upgrade("lending a path"));
+    }
+
     let plan = TransactionBuilder::new();
-    if ingress_hosts::changes_claim(old, new) { plan.put(LOCK, view.revision().0.to_string()) } else { plan }
+    Ok(if ingress_hosts::changes_claim(old, new) {
+        plan.put(LOCK, view.revision().0.to_string())
+    } else {
+        plan
+    })
+}
+
+fn needs_upgrade(feature: &str) -> ApiError {
+    ApiError::Unavailable(format!(
+        "{feature} requires all nodes to be upgraded: 'skein cluster status' shows which are not"
+    ))
+}
+
+/// The served Ingresses that may lend a path. No other is decoded.
+pub(super) fn lenders(view: &View) -> Vec<Arc<Object>> {
+    let finder = memchr::memmem::Finder::new(LEND_PATHS);
+    let prefix = keys::prefix(Ingress::KIND, None);
+    let entries = view.prefix(prefix.as_bytes(), None).filter(|entry| finder.find(entry.value()).is_some());
+
+    entries.filter_map(shared_object).filter(|lender| is_served(lender, view)).collect()
+}
+
+fn is_served(object: &Object, view: &View) -> bool {
+    let classes = list_shared(view, IngressClass::KIND, None);
+    ingress_hosts::is_served(object, classes.iter().map(Arc::as_ref))
+}
+
+fn mark_borrowed(old: Option<&Object>, new: &mut Object, view: &View) {
+    let mut served = if is_served(new, view) { lenders(view) } else { Vec::new() };
+    if !served.is_empty() {
+        let siblings = list_shared(view, Ingress::KIND, Some(new.namespace()));
+        served.extend(siblings.into_iter().filter(|sibling| is_served(sibling, view)));
+    }
+
+    ingress_hosts::mark_borrowed(old, new, &as_object_refs(&served));
+}
+
+/// The warnings for an Ingress, whether or not it has been admitted yet.
+pub fn ingress_warnings(requested: &Object, namespace: &str, view: &View) -> Vec<String> {
+    let mut marked = requested.clone();
+    marked.edit_meta().namespace().set(namespace);
+
+    let old = agent_cluster::store::get(view, Ingress::KIND, namespace, requested.name());
+    mark_borrowed(old.as_ref(), &mut marked, view);
+
+    let mut warnings = ::ingress::ingresses::problems_of(marked.clone());
+    warnings.extend(super::network::shared_hosts(&marked, namespace, view));
+    warnings.extend(loans::warnings(&marked));
+    warnings
 }
 
 /// The operations that accompany the write of a class.
@@ -158,6 +217,13 @@ pub fn certificate_warnings(certificate: &Object, view: &View) -> Vec<String> {
 }
 
 pub fn check_issuer_version(issuer: &Object, view: &View) -> Result<(), ApiError> {
+    if view.version() < features::ACME_ACCOUNT_SETTINGS
+        && !is_taken_over(api::certificates::issuer_kind(issuer.kind()), view)
+        && let Some(field) = api::certificates::accounts::gated_field(issuer)
+    {
+        return Err(needs_upgrade(&field));
+    }
+
     if Issuer::of(issuer).spec().acme().exists() || view.version() >= features::K3S_COMPATIBILITY {
         return Ok(());
     }

@@ -19,6 +19,7 @@ use super::daemon_set;
 use super::delete::DeleteOptions;
 use super::ingress::{
     admit_class, admit_ingress, certificate_warnings, change_class, check_issuer_version, class_warnings,
+    ingress_warnings,
 };
 use super::references::{self, Reference};
 use super::{Part, signing_requests};
@@ -100,15 +101,17 @@ const ISSUER: Rules = Rules {
 const LISTED: Rules =
     Rules { allocate: |_, new, view, _| require_version(features::LISTED_KINDS, new, view), ..BASE };
 const LISTED_WITH_STATUS: Rules = Rules { prepare: |object| set_status(object, json!({})), ..LISTED };
+const DYNAMIC_RESOURCE: Rules =
+    Rules { allocate: |_, new, view, _| require_version(features::OTHER_SCHEDULERS, new, view), ..BASE };
 
 /// For the custom resources of the Gateway API.
 static GATEWAY_API: Rules = Rules {
-    allocate: |old, new, view, _| Ok(gateway::admit(old, new, view)),
+    allocate: |old, new, view, _| gateway::admit(old, new, view),
     warnings: gateway::warnings,
     ..BASE
 };
 
-static RULES: [Rules; 47] = [
+static RULES: [Rules; 51] = [
     Rules {
         kind: typed::CustomResourceDefinition::ID,
         prepare: definition::prepare,
@@ -125,11 +128,8 @@ static RULES: [Rules; 47] = [
     Rules {
         kind: typed::Ingress::ID,
         prepare: |object| set_status(object, json!({"loadBalancer": {}})),
-        allocate: |old, new, view, _| Ok(admit_ingress(old, new, view)),
-        warnings: |object, namespace, view| {
-            [ingress::ingresses::problems_of(object.clone()), network::shared_hosts(object, namespace, view)]
-                .concat()
-        },
+        allocate: |old, new, view, _| admit_ingress(old, new, view),
+        warnings: ingress_warnings,
         ..BASE
     },
     Rules {
@@ -270,6 +270,14 @@ static RULES: [Rules; 47] = [
     Rules { kind: typed::CSINode::ID, ..LISTED },
     Rules { kind: typed::CSIStorageCapacity::ID, ..LISTED },
     Rules { kind: typed::IPAddress::ID, ..LISTED },
+    Rules { kind: typed::DeviceClass::ID, ..DYNAMIC_RESOURCE },
+    Rules {
+        kind: typed::ResourceClaim::ID,
+        prepare: |object| set_status(object, json!({})),
+        ..DYNAMIC_RESOURCE
+    },
+    Rules { kind: typed::ResourceClaimTemplate::ID, ..DYNAMIC_RESOURCE },
+    Rules { kind: typed::ResourceSlice::ID, ..DYNAMIC_RESOURCE },
     Rules {
         kind: typed::StatefulSet::ID,
         prepare: |object| set_status(object, json!({"availableReplicas": 0, "replicas": 0})),

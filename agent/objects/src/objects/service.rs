@@ -10,6 +10,7 @@ use api::Object;
 use api::balancer::HOLDER_ANNOTATION;
 use api::balancer::request::{self, Request};
 use api::errors::{ApiError, Cause};
+use api::gateway::address::SERVICE_OF;
 use api::typed::{Service, ServicePort, ServiceSpec, ServiceType};
 use api::validate::service::NODE_PORTS;
 use control::{features, held_health_check_port};
@@ -28,8 +29,10 @@ fn spec(service: &Object) -> ServiceSpec<'_> {
 
 /// An update that omits a Service's addresses keeps the existing ones.
 pub fn keep_addresses(old: &Object, new: &mut Object) {
-    if let Some(holder) = old.annotation(HOLDER_ANNOTATION) {
-        new.set_annotation(HOLDER_ANNOTATION, holder);
+    for name in [HOLDER_ANNOTATION, SERVICE_OF] {
+        if let Some(value) = old.annotation(name) {
+            new.set_annotation(name, value);
+        }
     }
 
     request::mark_movable(old, new);
@@ -47,7 +50,10 @@ pub fn keep_addresses(old: &Object, new: &mut Object) {
         Service::edit(new).spec().cluster_ips().set_if_present(spec(old).cluster_ips());
     }
 
-    keep_node_ports(old, new);
+    // A Gateway's Service has none, so the leader must be able to remove one that a user has added.
+    if old.annotation(SERVICE_OF).is_none() {
+        keep_node_ports(old, new);
+    }
 }
 
 fn has_api_address(service: &Object, view: &View) -> bool {
@@ -68,6 +74,12 @@ pub fn warnings(service: &Object, _namespace: &str, view: &View) -> Vec<String> 
     if has_api_address(service, view) {
         let text = "skein reverts changes to this Service's spec, except to loadBalancerSourceRanges: use 'skein cluster api-address'";
         warnings.push(text.into());
+    }
+
+    if let Some(gateway) = service.annotation(SERVICE_OF) {
+        warnings.push(format!(
+            "skein reverts changes to this Service's type, ports and address: edit Gateway {gateway} instead"
+        ));
     }
 
     if let Some(scheme @ ("https" | "h2c")) = service.annotation(SERVERS_SCHEME) {

@@ -11,11 +11,13 @@ use crate::typed::{Service, ServiceType, TrafficPolicy};
 pub const MOVABLE: &str = "skein.dev/apply-address-annotations";
 /// On an AddressPool: the namespaces whose Services may share its addresses with each other, or `*` for all.
 pub const SHARED_BY: &str = "skein.dev/shared-by";
+/// On a Service: the pool of its address.
+pub const POOL: &str = "metallb.io/address-pool";
 
 const METALLB_PREFIXES: [&str; 2] = ["metallb.io/", "metallb.universe.tf/"];
 const ADDRESS_ANNOTATIONS: &[&str] =
     &["metallb.io/loadBalancerIPs", "metallb.universe.tf/loadBalancerIPs", "kube-vip.io/loadbalancerIPs"];
-const POOL_ANNOTATIONS: &[&str] = &["metallb.io/address-pool", "metallb.universe.tf/address-pool"];
+const POOL_ANNOTATIONS: &[&str] = &[POOL, "metallb.universe.tf/address-pool"];
 const SHARING_KEY_ANNOTATIONS: &[&str] =
     &["metallb.io/allow-shared-ip", "metallb.universe.tf/allow-shared-ip"];
 

@@ -13,6 +13,8 @@ const PATH_TYPES: [&str; 3] = ["Exact", "ImplementationSpecific", "Prefix"];
 pub fn check(ingress: &Object) -> Vec<Cause> {
     let spec = Ingress::of(ingress).spec();
     let mut causes = Vec::from_iter(crate::ingress::flag(ingress, crate::ingress::REPLACES_TRAEFIK).err());
+    causes.extend(crate::ingress::loans::check(ingress));
+
     if spec.default_backend().exists() {
         causes.extend(check_backend("spec.defaultBackend", spec.default_backend()));
     } else if spec.rules().is_empty() {

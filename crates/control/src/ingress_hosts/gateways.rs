@@ -24,8 +24,8 @@ pub struct RequestedHosts {
 /// The stored objects of the Gateway API.
 #[derive(Default)]
 pub struct GatewayObjects {
-    /// For each class, whether it is skein's.
-    classes: BTreeMap<String, bool>,
+    /// `None` for the class of another controller.
+    classes: BTreeMap<String, Option<Class>>,
     gateways: Vec<(Object, Gateway)>,
     routes: Vec<(Object, Route)>,
     namespaces: BTreeMap<String, Object>,
@@ -57,7 +57,7 @@ impl GatewayObjects {
     pub fn without_routes(view: &View) -> GatewayObjects {
         let mut objects = GatewayObjects::default();
         for class in stored(view, Resource::Class.kind()) {
-            objects.classes.insert(class.name().into(), Class::ours(&class).is_some());
+            objects.classes.insert(class.name().into(), Class::ours(&class));
         }
 
         for object in stored(view, Resource::Gateway.kind()) {
@@ -71,13 +71,21 @@ impl GatewayObjects {
         self.gateways.iter().map(|(_, gateway)| gateway).filter(|gateway| self.is_ours(gateway))
     }
 
+    /// Those of skein's Gateways that use the Ingress address.
+    pub fn sharing_gateways(&self) -> impl Iterator<Item = &Gateway> {
+        self.our_gateways().filter(|gateway| {
+            let class = self.classes.get(&gateway.gateway_class_name).and_then(Option::as_ref);
+            class.is_some_and(|class| gateway.address_request(class) == Ok(None))
+        })
+    }
+
     fn is_ours(&self, gateway: &Gateway) -> bool {
-        self.classes.get(&gateway.gateway_class_name) == Some(&true)
+        self.classes.get(&gateway.gateway_class_name).is_some_and(Option::is_some)
     }
 
     /// Whether its class exists, and belongs to another controller.
     pub fn is_foreign(&self, gateway: &Gateway) -> bool {
-        self.classes.get(&gateway.gateway_class_name) == Some(&false)
+        self.classes.get(&gateway.gateway_class_name).is_some_and(Option::is_none)
     }
 
     pub fn hosts_of_gateway(&self, gateway: &Gateway) -> RequestedHosts {

@@ -1,14 +1,17 @@
-//! Follows the `auth-url` of an Ingress to its server, without which every request gets 500.
+//! Follows the `auth-url` of an Ingress to its server, without which every request gets 500, and checks that
+//! its `auth-signin` is open.
 //!
 //! The proxy's events outlast their faults, so they count only for what cannot be checked here.
 
 use api::Object;
 use api::gateway::{Resource, Route};
+use api::ingress::loans::LEND_PATHS;
 use api::skein_v1::Health;
 use api::typed::{Event, Ingress};
-use ingress::review::{AuthDestination, auth_destination};
+use ingress::review::{AuthDestination, auth_destination, protected_sign_in};
 use ingress::{AuthLocation, AuthServer, Routes};
 
+use super::lending;
 use crate::finding::Cause;
 use crate::paths::{self, Backend, Client};
 use crate::reader::{Reader, Recorded};
@@ -19,6 +22,8 @@ const FAILURE: &str = "The Ingress returns 500, because its auth-url";
 const REASON: &str = "UnusableAuthUrl";
 /// The proxy repeats an event every 30 minutes while its fault lasts.
 const EVENT_VALIDITY_SECONDS: i64 = 31 * 60;
+pub const CONFIRM_EVENT: &str =
+    "Confirm this with a request: it is the proxy's last event, which can be 30 minutes old";
 
 /// Why the requests for the host of a rule cannot be authenticated.
 pub fn causes(reader: &Reader<'_>, ingress: &Object, routes: &Routes, host: &str) -> Vec<Cause> {
@@ -36,6 +41,26 @@ pub fn causes(reader: &Reader<'_>, ingress: &Object, routes: &Routes, host: &str
         Some(AuthDestination::Loop { url }) => vec![login.routing_cause(&url, "needs authentication itself")],
         Some(AuthDestination::Unserved { url }) => vec![login.routing_cause(&url, "leads to no valid path")],
     }
+}
+
+/// Why nobody can sign in at the host of a rule. Existing sessions still work.
+pub fn sign_in_cause(reader: &Reader<'_>, ingress: &Object, routes: &Routes, host: &str) -> Option<Cause> {
+    let owner = format!("{}/{}", ingress.namespace(), ingress.name());
+    let url = protected_sign_in(routes, &owner, host)?;
+
+    let login = Login { reader, ingress, host };
+    if login.may_have_other_routes() {
+        let message = format!("Its auth-signin is not checked: a route or another Ingress may serve {url}");
+        return Some(Cause::new(Health::Unknown, "SignInNotChecked", &message));
+    }
+
+    let message =
+        format!("Its auth-signin leads to {url}, which needs a login itself, so signing in can loop");
+    let remedy = format!(
+        "Serve that path with an Ingress that has no auth-url. If that is in another namespace, lend it the path \
+         with the annotation {LEND_PATHS}"
+    );
+    Some(Cause::degraded("SignInNeedsLogin", &message).remedy(&remedy))
 }
 
 struct Login<'a> {
@@ -116,26 +141,23 @@ impl Login<'_> {
             route.hostnames.is_empty() || route.hostnames.iter().any(|hostname| hostname.matches(self.host))
         });
 
-        has_route || self.recent_events().iter().any(|event| event.reason == "SharedHost")
+        has_route
+            || lending::has_hidden_borrower(self.reader, namespace, self.host)
+            || recent_events(self.reader, self.ingress).iter().any(|event| event.reason == "SharedHost")
     }
 
     /// The proxy's newest complaint about the `auth-url` that has one of these phrases. Events have only text.
     fn reported(&self, phrases: &[&str]) -> Option<Cause> {
-        let event = self.recent_events().into_iter().find(|event| {
+        let event = recent_events(self.reader, self.ingress).into_iter().find(|event| {
             event.message.starts_with(FAILURE) && phrases.iter().any(|phrase| event.message.contains(*phrase))
         });
 
-        let cause = Cause::failing(REASON, &event?.message);
-        Some(
-            cause.remedy(
-                "Confirm this with a request: it is the proxy's last event, which can be 30 minutes old",
-            ),
-        )
+        Some(Cause::failing(REASON, &event?.message).remedy(CONFIRM_EVENT))
     }
+}
 
-    fn recent_events(&self) -> Vec<Recorded> {
-        let mut events = self.reader.events(self.ingress);
-        events.retain(|event| self.reader.is_within(EVENT_VALIDITY_SECONDS, event.time));
-        events
-    }
+pub fn recent_events(reader: &Reader<'_>, ingress: &Object) -> Vec<Recorded> {
+    let mut events = reader.events(ingress);
+    events.retain(|event| reader.is_within(EVENT_VALIDITY_SECONDS, event.time));
+    events
 }

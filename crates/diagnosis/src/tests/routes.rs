@@ -313,6 +313,15 @@ fn every_rule_of_a_route_counts() {
 }
 
 #[test]
+fn missing_mirror_degrades_a_route() {
+    let mirror =
+        json!({"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "shadow", "port": 80}}});
+    let rules = json!([{"filters": [mirror], "backendRefs": [{"name": "web", "port": 80}]}]);
+
+    with_route(rules, json!([])).expect("HTTPRoute/web", Degraded, "MissingService", "Create it");
+}
+
+#[test]
 fn backend_without_a_reference_grant_fails() {
     let rules = json!([{"backendRefs": [{"name": "web", "namespace": "bank", "port": 80}]}]);
     let refusal =

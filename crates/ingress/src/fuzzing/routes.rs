@@ -51,6 +51,8 @@ pub fn rule_seeds() -> Vec<Vec<u8>> {
         json!({"filters": [{"type": "URLRewrite", "urlRewrite": {"hostname": "b.test", "path": new_prefix}}]}),
         json!({"filters": [{"type": "RequestRedirect", "requestRedirect": {"scheme": "https", "statusCode": 301}}]}),
         json!({"filters": [{"type": "RequestHeaderModifier", "requestHeaderModifier": header_changes}]}),
+        json!({"filters": [{"type": "CORS", "cors": {"allowOrigins": ["https://*.a.test:8443"], "allowMethods": ["PUT"]}}]}),
+        json!({"filters": [{"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "b"}, "percent": 5}}]}),
         json!({"backendRefs": [{"name": "web", "port": 80, "weight": 9}], "timeouts": {"request": "1m30s"}}),
     ];
 

@@ -1,10 +1,13 @@
 //! Parses the filters of a rule or of one of its backends. The error names a filter that skein cannot apply.
 
+use api::gateway::Reference;
 use hyper::StatusCode;
 use hyper::http::uri::PathAndQuery;
 use serde::Deserialize;
 
+use crate::cors::{Cors, CorsSpec};
 use crate::filters::{self, HeaderFilter, HeaderFilters, PathChange, Redirect, Scheme};
+use crate::mirror::Fraction;
 use crate::settings::Settings;
 
 #[derive(Default, Deserialize)]
@@ -15,6 +18,36 @@ pub struct FilterSpec {
     response_header_modifier: HeaderModifier,
     request_redirect: UrlModifier,
     url_rewrite: UrlModifier,
+    cors: CorsSpec,
+    request_mirror: MirrorFilter,
+}
+
+/// A port of a Service.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct BackendTarget {
+    #[serde(flatten)]
+    pub reference: Reference,
+    pub port: Option<u16>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct MirrorFilter {
+    backend_ref: Option<BackendTarget>,
+    percent: Option<u32>,
+    fraction: Option<FractionSpec>,
+}
+
+#[derive(Deserialize)]
+struct FractionSpec {
+    numerator: u32,
+    denominator: Option<u32>,
+}
+
+pub struct MirrorSpec {
+    pub target: BackendTarget,
+    pub fraction: Fraction,
 }
 
 #[derive(Default, Deserialize)]
@@ -51,11 +84,14 @@ struct PathModifier {
 }
 
 /// `matches_prefixes` tells whether every match of the rule is a `PathPrefix`.
-pub fn of_rule(specs: &[FilterSpec], matches_prefixes: bool) -> Result<Settings, String> {
+pub fn of_rule(specs: &[FilterSpec], matches_prefixes: bool) -> Result<(Settings, Vec<MirrorSpec>), String> {
+    let mut mirrors = Vec::new();
     let mut settings = Settings::default();
     for spec in specs {
         match spec.r#type.as_str() {
             "RequestRedirect" => settings.redirect = Some(spec.request_redirect.redirect(matches_prefixes)?),
+            "CORS" => settings.cors = Some(Cors::new(&spec.cors)?),
+            "RequestMirror" => mirrors.push(spec.request_mirror.parse()?),
             "URLRewrite" => {
                 let host = spec.url_rewrite.hostname.as_ref().map(|host| host.parse());
                 settings.host = host.transpose().map_err(|_| "the hostname of URLRewrite is invalid")?;
@@ -65,7 +101,7 @@ pub fn of_rule(specs: &[FilterSpec], matches_prefixes: bool) -> Result<Settings,
         }
     }
 
-    Ok(settings)
+    Ok((settings, mirrors))
 }
 
 pub fn of_backend(specs: &[FilterSpec]) -> Result<HeaderFilters, String> {
@@ -84,6 +120,25 @@ impl FilterSpec {
             "ResponseHeaderModifier" => self.response_header_modifier.add_to(&mut headers.response),
             other => Err(format!("the filter {other} is not supported{place}")),
         }
+    }
+}
+
+impl MirrorFilter {
+    fn parse(&self) -> Result<MirrorSpec, String> {
+        let target = self.backend_ref.clone().ok_or("the filter RequestMirror needs a backendRef")?;
+        let fraction = match (&self.fraction, self.percent) {
+            (Some(_), Some(_)) => return Err("a mirror has either a percent or a fraction".into()),
+            (Some(spec), None) => {
+                Fraction { numerator: spec.numerator, denominator: spec.denominator.unwrap_or(100) }
+            }
+            (None, percent) => Fraction { numerator: percent.unwrap_or(100), denominator: 100 },
+        };
+
+        if fraction.denominator == 0 || fraction.numerator > fraction.denominator {
+            return Err("a mirror's share must be between 0 and 100 percent".into());
+        }
+
+        Ok(MirrorSpec { target, fraction })
     }
 }
 

@@ -1,9 +1,9 @@
-//! Decides which listeners are served. All Gateways share the proxy's addresses, so the older of two
-//! conflicting listeners wins.
+//! Decides which listeners are served. Of two that conflict at one address, the older wins.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::gateway::address::{OWN_ADDRESS, Request, RequestError};
 use api::gateway::{
     Class, Gateway, HTTP_PORT, HTTPS_PORT, Hostname, Identity, Listener, ListenerProtocol, Resource,
 };
@@ -11,11 +11,16 @@ use api::typed::Secret;
 
 use super::{Inputs, Problem, Reason, permitted_namespace};
 use crate::certificates;
+use crate::entrance::Entrance;
 use crate::routes::{ListenerCertificates, Lookup, Routes};
 
 #[derive(Debug, PartialEq)]
 pub struct GatewayPlan {
     pub identity: Identity,
+    /// `None` if it uses the shared address.
+    pub address_request: Result<Option<Request>, RequestError>,
+    pub entrance: Entrance,
+    detects_misdirection: bool,
     /// Why none of its listeners is served.
     pub(super) rejection: Option<Problem>,
     /// The fields that have no effect.
@@ -48,10 +53,18 @@ pub fn plan_gateways(mut gateways: Vec<(&Gateway, &Class)>, inputs: &mut dyn Inp
 fn plan_gateway(
     gateway: &Gateway,
     class: &Class,
-    bindings: &mut Bindings,
+    shared_bindings: &mut Bindings,
     inputs: &mut dyn Inputs,
 ) -> GatewayPlan {
-    let rejection = check_gateway(gateway, class).err();
+    let address_request = gateway.address_request(class);
+    let rejection =
+        check_gateway(gateway, class).err().or_else(|| address_rejection(address_request.as_ref().err()?));
+
+    let mut own_bindings = Bindings::default();
+    let (entrance, bindings) = match address_request {
+        Ok(None) => (Entrance::Shared, shared_bindings),
+        _ => (Entrance::of_gateway(&gateway.identity.namespace, &gateway.identity.name), &mut own_bindings),
+    };
 
     let mut listeners = Vec::new();
     for listener in &gateway.listeners {
@@ -78,7 +91,26 @@ fn plan_gateway(
     let infrastructure = gateway.infrastructure.keys().map(|name| format!("infrastructure.{name}"));
     let ignored_fields = infrastructure.chain(gateway.other_fields.keys().cloned()).collect();
 
-    GatewayPlan { identity: gateway.identity.clone(), rejection, ignored_fields, listeners }
+    GatewayPlan {
+        identity: gateway.identity.clone(),
+        address_request,
+        entrance,
+        detects_misdirection: gateway.has_current_behavior,
+        rejection,
+        ignored_fields,
+        listeners,
+    }
+}
+
+fn address_rejection(error: &RequestError) -> Option<Problem> {
+    let reason = match error {
+        // The specification has such a Gateway accepted, but not programmed.
+        RequestError::Unusable => return None,
+        RequestError::UnsupportedType(_) | RequestError::EarlierRelease => Reason::UnsupportedAddress,
+        RequestError::InvalidFlag | RequestError::EmptyPool | RequestError::Contradiction => Reason::Invalid,
+    };
+
+    Some(reason.because(error.to_string()))
 }
 
 pub(super) fn check_class(class: &Class) -> Result<(), Problem> {
@@ -99,13 +131,6 @@ fn check_gateway(gateway: &Gateway, class: &Class) -> Result<(), Problem> {
         return Err(
             Reason::InvalidParameters.because("infrastructure.parametersRef is not supported: remove it")
         );
-    }
-
-    if !gateway.addresses.is_empty() {
-        let (namespace, name) = api::ingress::SERVICE;
-        return Err(Reason::UnsupportedAddress.because(format!(
-            "All Gateways share one address: remove spec.addresses, and set the loadBalancerIP of Service {namespace}/{name}"
-        )));
     }
 
     if gateway.tls.contains_key("backend") {
@@ -177,12 +202,13 @@ fn secrets(
     Ok(secrets)
 }
 
-/// The ports and host names that served listeners use.
+/// The ports and host names that the served listeners of one address use.
 #[derive(Default)]
 struct Bindings {
-    protocols: BTreeMap<u16, ListenerProtocol>,
-    /// Each with the name of its listener.
-    hostnames: BTreeMap<(u16, Hostname), String>,
+    /// Each with its first Gateway.
+    protocols: BTreeMap<u16, (ListenerProtocol, Identity)>,
+    /// Each with the name of its listener, and that listener's Gateway.
+    hostnames: BTreeMap<(u16, Hostname), (String, Identity)>,
 }
 
 impl Bindings {
@@ -192,29 +218,52 @@ impl Bindings {
         listener: &Listener,
         protocol: ListenerProtocol,
     ) -> Result<(), Problem> {
+        let identity = &gateway.identity;
         let port = listener.port;
-        if *self.protocols.entry(port).or_insert(protocol) != protocol {
-            let message =
-                format!("An older listener uses port {port} with another protocol: choose another port");
-            return Err(Reason::ProtocolConflict.because(message));
-        }
 
-        let key = (port, listener.hostname.clone());
-        if let Some(owner) = self.hostnames.get(&key) {
-            return Err(Reason::HostnameConflict.because(format!(
-                "All Gateways share one address, and {owner} has the same port and hostname: choose another \
-                 hostname, or attach the routes to that Gateway"
+        let (bound_protocol, owner) =
+            self.protocols.entry(port).or_insert_with(|| (protocol, identity.clone()));
+        if *bound_protocol != protocol {
+            return Err(Reason::ProtocolConflict.because(format!(
+                "An older listener uses port {port} with another protocol: choose another port{}",
+                address_remedy(identity, owner)
             )));
         }
 
-        self.hostnames.insert(key, format!("listener {} of Gateway {}", listener.name, gateway.identity));
+        let key = (port, listener.hostname.clone());
+        if let Some((name, owner)) = self.hostnames.get(&key) {
+            return Err(Reason::HostnameConflict.because(format!(
+                "Listener {name} of Gateway {owner} has the same address, port and hostname: choose another hostname{}",
+                address_remedy(identity, owner)
+            )));
+        }
+
+        self.hostnames.insert(key, (listener.name.clone(), identity.clone()));
         Ok(())
     }
+}
+
+/// The end of a conflict's message. Another address does not help within one Gateway.
+fn address_remedy(gateway: &Identity, rival: &Identity) -> String {
+    if gateway == rival {
+        return String::new();
+    }
+
+    let Identity { namespace, name, .. } = gateway;
+    format!(
+        ", or give this Gateway its own address with 'skein annotate gateway {name} -n {namespace} {OWN_ADDRESS}=true'"
+    )
 }
 
 impl ListenerPlan {
     pub fn is_served(&self) -> bool {
         self.rejection.is_none()
+    }
+
+    pub fn conflict(&self) -> Option<&Problem> {
+        self.rejection
+            .as_ref()
+            .filter(|problem| matches!(problem.reason, Reason::HostnameConflict | Reason::ProtocolConflict))
     }
 
     pub fn has_tls(&self) -> bool {
@@ -226,8 +275,13 @@ impl ListenerPlan {
         self.has_tls().then(|| self.spec.hostname.as_str())
     }
 
-    /// Adds the certificates that can be loaded. The error says why one cannot.
-    pub fn add_certificates(&self, routes: &mut Routes, lookup: &mut Lookup<'_>) -> Result<(), String> {
+    /// Adds the certificates that can be loaded, if it is served. The error says why one cannot.
+    pub fn add_certificates(
+        &self,
+        gateway: &GatewayPlan,
+        routes: &mut Routes,
+        lookup: &mut Lookup<'_>,
+    ) -> Result<(), String> {
         let mut outcome = Ok(());
         let mut choices = Vec::new();
         for (namespace, name) in self.secrets.iter().flatten() {
@@ -237,10 +291,16 @@ impl ListenerPlan {
             }
         }
 
-        if !choices.is_empty() {
+        if self.is_served() && self.has_tls() {
             let listeners =
                 routes.listener_certificates.entry(self.spec.hostname.as_str().into()).or_default();
-            listeners.push(ListenerCertificates { port: self.spec.port, choices });
+            listeners.push(ListenerCertificates {
+                gateway: gateway.identity.to_string(),
+                entrance: gateway.entrance.clone(),
+                detects_misdirection: gateway.detects_misdirection,
+                port: self.spec.port,
+                choices,
+            });
         }
 
         outcome

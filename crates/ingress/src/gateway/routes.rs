@@ -7,9 +7,13 @@ use api::gateway::{Hostname, Identity, ParentReference, Resource, Route as Route
 use api::typed::{self, Namespace, Service};
 use hyper::StatusCode;
 
-use super::rules::{self, BackendSpec, Rule};
+use super::filters::BackendTarget;
+use super::rules::{self, Rule};
+use super::tls_policies::{ServicePolicies, Verdict};
 use super::{GatewayPlan, Inputs, ListenerPlan, Problem, Reason, permitted_namespace};
-use crate::routes::{Backend, Handler, Route, Routes, Scope, ServicePort};
+use crate::backend_tls::BackendTls;
+use crate::mirror::Mirror;
+use crate::routes::{Backend, BackendId, Handler, Route, Routes, Scope, ServicePort};
 use crate::settings::Protocol;
 use crate::split::{Share, Split};
 use crate::totals::Counter;
@@ -40,7 +44,32 @@ pub struct RoutePlan {
     /// The hosts that it serves on each listener.
     attachments: BTreeMap<ListenerId, (Scope, BTreeSet<Hostname>)>,
     /// Each with what its backends resolve to.
-    rules: Vec<(Rule, Vec<Result<ServicePort, Problem>>)>,
+    rules: Vec<(Rule, Targets)>,
+    /// For the BackendTLSPolicies of its Services, by the namespace and name of the Service.
+    pub(super) verdicts: Verdicts,
+}
+
+type Verdicts = BTreeMap<(String, String), Vec<Verdict>>;
+
+struct Targets {
+    backends: Vec<Result<Resolved, Problem>>,
+    mirrors: Vec<Result<Resolved, Problem>>,
+}
+
+struct Resolved {
+    port: ServicePort,
+    tls: Option<BackendTls>,
+}
+
+impl Resolved {
+    fn add_to(&self, routes: &mut Routes) -> BackendId {
+        let id = routes.add_backend(Backend::Service(self.port.clone()));
+        if let Some(tls) = &self.tls {
+            routes.backend_tls.insert(id, tls.clone());
+        }
+
+        id
+    }
 }
 
 pub fn plan_route(spec: &RouteSpec, inputs: &mut dyn Inputs) -> RoutePlan {
@@ -50,6 +79,7 @@ pub fn plan_route(spec: &RouteSpec, inputs: &mut dyn Inputs) -> RoutePlan {
         parents: Vec::new(),
         attachments: BTreeMap::new(),
         rules: Vec::new(),
+        verdicts: Verdicts::new(),
     };
 
     for parent in &spec.parents {
@@ -64,8 +94,10 @@ pub fn plan_route(spec: &RouteSpec, inputs: &mut dyn Inputs) -> RoutePlan {
     }
 
     for rule in rules::compile(spec) {
-        let backends = rule.backends.iter().map(|backend| resolve(spec, backend, inputs)).collect();
-        plan.rules.push((rule, backends));
+        let mut resolve = |target: &BackendTarget| resolve(spec, target, &mut plan.verdicts, inputs);
+        let backends = rule.backends.iter().map(|backend| resolve(&backend.target)).collect();
+        let mirrors = rule.mirrors.iter().map(|mirror| resolve(&mirror.target)).collect();
+        plan.rules.push((rule, Targets { backends, mirrors }));
     }
 
     plan
@@ -119,7 +151,11 @@ impl RoutePlan {
         }
 
         for listener in listeners {
-            let scope = Scope::Listener { port: listener.spec.port, excluded: listener.excluded.clone() };
+            let scope = Scope::Listener {
+                entrance: gateway.entrance.clone(),
+                port: listener.spec.port,
+                excluded: listener.excluded.clone(),
+            };
             let hostnames = spec.hostnames_on(&listener.spec).into_iter().cloned().collect();
             self.attachments.insert(ListenerId::new(gateway, listener), (scope, hostnames));
         }
@@ -135,6 +171,11 @@ impl RoutePlan {
     /// The keys of the hosts that [`RoutePlan::add_to`] may affect. Keys may repeat.
     pub fn host_keys(&self) -> impl Iterator<Item = &str> {
         self.attachments.values().flat_map(|(_, hostnames)| hostnames).map(Hostname::as_str)
+    }
+
+    /// The BackendTLSPolicies whose status depends on it. They may repeat.
+    pub fn policies(&self) -> impl Iterator<Item = &Identity> {
+        self.verdicts.values().flatten().map(|verdict| &verdict.policy.identity)
     }
 
     /// Why each invalid rule fails.
@@ -155,7 +196,9 @@ impl RoutePlan {
     }
 
     pub(super) fn invalid_backend(&self) -> Option<&Problem> {
-        self.rules.iter().flat_map(|(_, backends)| backends).find_map(|backend| backend.as_ref().err())
+        let backends = self.rules.iter().flat_map(|(_, targets)| &targets.backends);
+        let mirrors = self.rules.iter().flat_map(|(_, targets)| &targets.mirrors);
+        backends.chain(mirrors).find_map(|backend| backend.as_ref().err())
     }
 
     /// gRPC clients report 503 as `UNAVAILABLE`, which the specification asks for.
@@ -170,8 +213,8 @@ impl RoutePlan {
     pub fn add_to(&self, routes: &mut Routes) {
         let owner: Arc<str> = self.identity.to_string().into();
 
-        for (rule, backends) in &self.rules {
-            let handler = self.handler(rule, backends, routes);
+        for (rule, targets) in &self.rules {
+            let handler = self.handler(rule, targets, routes);
             let hosts = self
                 .attachments
                 .values()
@@ -193,31 +236,41 @@ impl RoutePlan {
         }
     }
 
-    fn handler(
-        &self,
-        rule: &Rule,
-        backends: &[Result<ServicePort, Problem>],
-        routes: &mut Routes,
-    ) -> Result<Handler, StatusCode> {
+    fn handler(&self, rule: &Rule, targets: &Targets, routes: &mut Routes) -> Result<Handler, StatusCode> {
         let settings = rule.settings.clone().map_err(|_| self.failure_status())?;
 
         let mut shares = Vec::new();
-        for (spec, resolved) in rule.backends.iter().zip(backends) {
-            let backend =
-                resolved.as_ref().ok().map(|port| routes.add_backend(Backend::Service(port.clone())));
+        for (spec, resolved) in rule.backends.iter().zip(&targets.backends) {
+            let backend = resolved.as_ref().ok().map(|resolved| resolved.add_to(routes));
             shares.push(Share { weight: spec.weight, backend, headers: spec.headers.clone() });
         }
 
+        // An invalid mirror does not affect the original requests.
+        let mut mirrors = Vec::new();
+        for (spec, resolved) in rule.mirrors.iter().zip(&targets.mirrors) {
+            if let Ok(resolved) = resolved {
+                mirrors.push(Mirror::new(resolved.add_to(routes), spec.fraction));
+            }
+        }
+
         let split = Split::new(shares, self.failure_status()).into();
-        Ok(Handler { settings, rewrite: None, auth_backend: None, split, canary: None })
+        Ok(Handler {
+            settings,
+            rewrite: None,
+            auth_backend: None,
+            split,
+            canary: None,
+            mirrors: mirrors.into(),
+        })
     }
 }
 
 fn resolve(
     route: &RouteSpec,
-    backend: &BackendSpec,
+    backend: &BackendTarget,
+    verdicts: &mut Verdicts,
     inputs: &mut dyn Inputs,
-) -> Result<ServicePort, Problem> {
+) -> Result<Resolved, Problem> {
     let reference = &backend.reference;
     let name = &reference.name;
     if !reference.is_of_kind(Service::KIND) {
@@ -246,13 +299,19 @@ fn resolve(
         ))
     })?;
 
+    let policies = ServicePolicies::new(&service, inputs.tls_policies(namespace));
+    verdicts.insert((namespace.into(), name.clone()), policies.verdicts());
+    let tls = policies.tls_for(port.name())?;
+
     let mut protocol = port.app_protocol().and_then(Protocol::from_name).unwrap_or_default();
+    protocol.tls |= tls.is_some();
     protocol.http2 |= route.resource == Resource::GrpcRoute;
 
-    Ok(ServicePort {
+    let port = ServicePort {
         namespace: namespace.into(),
         service: name.clone(),
         port: number.to_string(),
         protocol: Some(protocol),
-    })
+    };
+    Ok(Resolved { port, tls })
 }

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::gateway::{Reference, Resource, Route};
+use api::gateway::{Resource, Route};
 use hyper::header::{CONTENT_TYPE, HeaderName};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::filters::{self, FilterSpec};
+use super::filters::{self, BackendTarget, FilterSpec, MirrorSpec};
 use crate::filters::HeaderFilters;
 use crate::matching::{self, Conditions, PathKind, PathMatch, ValueMatch};
 use crate::settings::Settings;
@@ -21,11 +21,18 @@ pub struct Rule {
     /// The error says why the rule is invalid.
     pub settings: Result<Arc<Settings>, String>,
     pub backends: Vec<BackendSpec>,
+    pub mirrors: Vec<MirrorSpec>,
+}
+
+/// What a valid rule does with its requests.
+struct Actions {
+    settings: Settings,
+    backends: Vec<BackendSpec>,
+    mirrors: Vec<MirrorSpec>,
 }
 
 pub struct BackendSpec {
-    pub reference: Reference,
-    pub port: Option<u16>,
+    pub target: BackendTarget,
     pub weight: u32,
     pub headers: HeaderFilters,
 }
@@ -45,8 +52,7 @@ const RULE_FIELDS: [&str; 5] = ["name", "matches", "filters", "backendRefs", "ti
 #[serde(default)]
 struct BackendRef {
     #[serde(flatten)]
-    reference: Reference,
-    port: Option<u16>,
+    target: BackendTarget,
     weight: Option<u32>,
     filters: Vec<FilterSpec>,
 }
@@ -115,8 +121,10 @@ fn compile_rule(resource: Resource, json: &Value) -> Rule {
     }
 
     match invalid_match.map_or_else(|| compile_actions(resource, json, &matches), Err) {
-        Ok((settings, backends)) => Rule { matches, settings: Ok(settings.into()), backends },
-        Err(reason) => Rule { matches, settings: Err(reason), backends: Vec::new() },
+        Ok(Actions { settings, backends, mirrors }) => {
+            Rule { matches, settings: Ok(settings.into()), backends, mirrors }
+        }
+        Err(reason) => Rule { matches, settings: Err(reason), backends: Vec::new(), mirrors: Vec::new() },
     }
 }
 
@@ -124,7 +132,7 @@ fn compile_actions(
     resource: Resource,
     json: &Value,
     matches: &[(PathMatch, Conditions)],
-) -> Result<(Settings, Vec<BackendSpec>), String> {
+) -> Result<Actions, String> {
     let mut fields = json.as_object().into_iter().flatten().map(|(name, _)| name);
     if let Some(name) = fields.find(|name| !RULE_FIELDS.contains(&name.as_str())) {
         return Err(format!("{name} is not supported"));
@@ -132,7 +140,7 @@ fn compile_actions(
 
     let spec: RuleSpec = parse(json)?;
     let has_only_prefixes = matches.iter().all(|(path, _)| path.kind == PathKind::Prefix);
-    let mut settings = filters::of_rule(&spec.filters, has_only_prefixes)?;
+    let (mut settings, mirrors) = filters::of_rule(&spec.filters, has_only_prefixes)?;
 
     // A gRPC server need not respond before its first message, and the client has a deadline of its own.
     if resource == Resource::GrpcRoute || !spec.timeouts.is_empty() {
@@ -141,12 +149,12 @@ fn compile_actions(
     settings.total_timeout = shortest_timeout(&spec.timeouts)?;
 
     let mut backends = Vec::new();
-    for BackendRef { reference, port, weight, filters } in spec.backend_refs {
+    for BackendRef { target, weight, filters } in spec.backend_refs {
         let headers = filters::of_backend(&filters)?;
-        backends.push(BackendSpec { reference, port, weight: weight.unwrap_or(1), headers });
+        backends.push(BackendSpec { target, weight: weight.unwrap_or(1), headers });
     }
 
-    Ok((settings, backends))
+    Ok(Actions { settings, backends, mirrors })
 }
 
 /// Zero turns a timeout off.

@@ -1,14 +1,20 @@
 //! The status that a plan implies, and how it is merged into a stored object.
 
+use std::collections::BTreeMap;
+
 use api::Object;
-use api::gateway::{CLASS, CONTROLLER, Class, GROUP, Identity};
+use api::gateway::{CLASS, CONTROLLER, Class, GROUP, Identity, Resource};
 use serde_json::{Value, json};
 
 use super::listeners::check_class;
-use super::{GatewayPlan, ListenerPlan, Problem, Reason, RoutePlan};
+use super::{GatewayPlan, ListenerPlan, PolicyPlan, Problem, Reason, RoutePlan, features};
 
-/// The limit of the definition.
+/// The limits of the definitions.
 const MAX_ADDRESSES: usize = 16;
+const MAX_ANCESTORS: usize = 16;
+
+/// The lists that have entries of several controllers, each with the field that identifies an entry.
+const SHARED_LISTS: [(&str, &str); 2] = [("parents", "parentRef"), ("ancestors", "ancestorRef")];
 
 /// The status for one generation of an object. Its conditions have no times yet.
 #[derive(Clone, Debug, PartialEq)]
@@ -55,10 +61,17 @@ impl Status {
         Status { uid: identity.uid.clone(), generation: identity.generation, fields }
     }
 
-    pub fn of_class(class: &Class) -> Status {
+    /// Without the definition of its kind, it lists no features.
+    pub fn of_class(class: &Class, definition: Option<&Object>) -> Status {
         let accepted =
             Conditions(class.identity.generation).unless("Accepted", check_class(class).err().as_ref());
-        Status::new(&class.identity, json!({"conditions": [accepted]}))
+
+        let mut fields = json!({"conditions": [accepted]});
+        if let Some(features) = definition.and_then(features::supported) {
+            fields["supportedFeatures"] = features;
+        }
+
+        Status::new(&class.identity, fields)
     }
 
     /// For a Gateway that names skein's default class while that does not exist.
@@ -74,7 +87,7 @@ impl Status {
 
     pub fn of_gateway<'a>(
         plan: &GatewayPlan,
-        addresses: &[String],
+        addresses: Result<&[String], &Problem>,
         state_of: impl Fn(&ListenerPlan) -> ListenerState<'a>,
     ) -> Status {
         let conditions = Conditions(plan.identity.generation);
@@ -87,13 +100,15 @@ impl Status {
             Some(Reason::Invalid.because("No listener is served"))
         } else if !plan.listeners.iter().any(is_open) {
             Some(Reason::Pending.because("No listener's port is open on all nodes: see the Gateway's events"))
-        } else if addresses.is_empty() {
+        } else if let Err(problem) = addresses {
+            Some(problem.clone())
+        } else if addresses.is_ok_and(<[String]>::is_empty) {
             Some(Reason::AddressNotAssigned.because("No node's proxy is listening: see the Gateway's events"))
         } else {
             None
         };
 
-        let shown_addresses = if is_served { addresses } else { &[] };
+        let shown_addresses = if is_served { addresses.unwrap_or_default() } else { &[] };
         let addresses: Vec<Value> = shown_addresses
             .iter()
             .take(MAX_ADDRESSES)
@@ -138,6 +153,37 @@ impl Status {
         Status::new(&plan.identity, json!({"parents": parents}))
     }
 
+    /// Its ancestors are the Gateways of the routes that use its Services.
+    pub fn of_policy<'a>(plan: &PolicyPlan, routes: impl Iterator<Item = &'a RoutePlan>) -> Status {
+        let mut rejections: BTreeMap<(&str, &str), Option<&Problem>> = BTreeMap::new();
+        for route in routes {
+            let verdicts = route.verdicts.values().flatten();
+            for verdict in verdicts.filter(|verdict| verdict.policy.identity == plan.identity) {
+                for listener in route.listeners() {
+                    let rejection = rejections
+                        .entry((listener.namespace.as_str(), listener.gateway.as_str()))
+                        .or_default();
+                    *rejection = rejection.or(verdict.rejection.as_ref());
+                }
+            }
+        }
+
+        let conditions = Conditions(plan.identity.generation);
+        let kind = Resource::Gateway.kind().kind;
+        let mut ancestors = Vec::new();
+        for ((namespace, name), rejection) in rejections.into_iter().take(MAX_ANCESTORS) {
+            let reference = json!({"group": GROUP, "kind": kind, "namespace": namespace, "name": name});
+            let entries = [
+                conditions.unless("Accepted", rejection),
+                conditions.unless("ResolvedRefs", plan.unresolved.as_ref()),
+            ];
+            ancestors
+                .push(json!({"ancestorRef": reference, "controllerName": CONTROLLER, "conditions": entries}));
+        }
+
+        Status::new(&plan.identity, json!({"ancestors": ancestors}))
+    }
+
     /// The object with this status. `None` if it already has it, or has changed since it was planned.
     pub fn merged_into(&self, stored: &Object, now: &str) -> Option<Object> {
         if stored.uid() != self.uid || stored.generation() != self.generation {
@@ -156,11 +202,12 @@ impl Status {
             merge_conditions(&mut listener["conditions"], conditions_of(old_listener), now);
         }
 
-        if let Some(Value::Array(parents)) = new.get_mut("parents") {
-            *parents = merge_parents(std::mem::take(parents), &old["parents"], now);
+        for (list, reference) in SHARED_LISTS {
+            let Some(Value::Array(parents)) = new.get_mut(list) else { continue };
+            *parents = merge_parents(std::mem::take(parents), &old[list], reference, now);
 
-            // A route of other controllers is left without a status.
-            if parents.is_empty() && entries(&old["parents"]).next().is_none() {
+            // An object of other controllers is left without a status.
+            if parents.is_empty() && entries(&old[list]).next().is_none() {
                 return None;
             }
         }
@@ -217,9 +264,7 @@ fn listener_status(plan: &ListenerPlan, state: ListenerState<'_>, conditions: &C
     });
     let unprogrammed = obstacle.map(|problem| Reason::Invalid.because(&problem.message)).or(closed_port);
 
-    let is_conflict =
-        |problem: &&Problem| matches!(problem.reason, Reason::HostnameConflict | Reason::ProtocolConflict);
-    let conflicted = match plan.rejection.as_ref().filter(is_conflict) {
+    let conflicted = match plan.conflict() {
         Some(problem) => conditions.of_problem("Conflicted", true, problem),
         None => conditions.entry("Conflicted", false, "NoConflicts", ""),
     };
@@ -265,13 +310,12 @@ fn merge_conditions(new: &mut Value, old: &Value, now: &str) {
 }
 
 /// Keeps the entries of other controllers and the order, so that two controllers do not undo each other's writes.
-fn merge_parents(mut ours: Vec<Value>, old: &Value, now: &str) -> Vec<Value> {
+fn merge_parents(mut ours: Vec<Value>, old: &Value, reference: &str, now: &str) -> Vec<Value> {
     let mut merged = Vec::new();
     for old_entry in entries(old) {
         if old_entry["controllerName"] != CONTROLLER {
             merged.push(old_entry.clone());
-        } else if let Some(index) = ours.iter().position(|entry| entry["parentRef"] == old_entry["parentRef"])
-        {
+        } else if let Some(index) = ours.iter().position(|entry| entry[reference] == old_entry[reference]) {
             let mut entry = ours.remove(index);
             merge_conditions(&mut entry["conditions"], &old_entry["conditions"], now);
             merged.push(entry);

@@ -9,6 +9,7 @@ use super::exchange::Exchange;
 use super::response::{Source, explained_response, local_response};
 use crate::auth::{Admission, AuthTarget, ForwardAuth, SUBREQUEST, Verdict};
 use crate::body::Upload;
+use crate::entrance::Entrance;
 use crate::filters::Scheme;
 use crate::log::Entry;
 use crate::matching::RequestKey;
@@ -124,7 +125,13 @@ impl Proxy {
 
         let path = target::canonical(exchange.head.uri.path()).ok_or(INVALID_URL)?;
         let port = if origin.is_https { HTTPS_PORT } else { HTTP_PORT };
-        let found = host_groups.find(&RequestKey { host: &host, port, path: &path, head: &exchange.head });
+        let found = host_groups.find(&RequestKey {
+            entrance: &Entrance::Shared,
+            host: &host,
+            port,
+            path: &path,
+            head: &exchange.head,
+        });
         let found = found.ok_or("no route matches the URL of the authentication server")?;
 
         let handler = found.route.handler.as_ref().map_err(|_| UNREACHABLE)?;

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use bytes::Bytes;
 use hyper::body::Body;
-use hyper::header::{
-    AUTHORIZATION, CONTENT_LENGTH, HOST, HeaderValue, LOCATION, TRANSFER_ENCODING, UPGRADE, WWW_AUTHENTICATE,
-};
+use hyper::header::{AUTHORIZATION, HeaderValue, LOCATION, TRANSFER_ENCODING, UPGRADE, WWW_AUTHENTICATE};
 use hyper::http::request::Parts;
 use hyper::upgrade::OnUpgrade;
 use hyper::{Request, Response, StatusCode, Uri, Version};
@@ -15,8 +14,9 @@ use hyper_util::rt::TokioIo;
 use super::BAD_REQUEST;
 use super::response::{Source, local_response};
 use crate::body::Upload;
+use crate::cors::Cors;
 use crate::filters::{HeaderFilter, HeaderFilters, RequestedUrl};
-use crate::forward::Pool;
+use crate::forward::{Pool, backend_request};
 use crate::headers::{self, Client};
 use crate::log::Entry;
 use crate::origin::Origin;
@@ -25,7 +25,7 @@ use crate::routes::Handler;
 use crate::settings::{Protocol, REQUEST_URI, Settings};
 use crate::table::Found;
 use crate::upstream::Dialer;
-use crate::{clock, target};
+use crate::{clock, mirror, target};
 
 /// A client's request, or the subrequest that authenticates it.
 pub struct Exchange<'a> {
@@ -72,6 +72,30 @@ impl Exchange<'_> {
         None
     }
 
+    /// Like [`Exchange::forward`]. Errors get the CORS headers too, or a script could not see their status.
+    pub async fn forward_with_cors(
+        &mut self,
+        cors: &Cors,
+        found: &Found<'_>,
+        handler: &Handler,
+        entry: &mut Entry,
+    ) -> Result<Response<Source>, StatusCode> {
+        if let Some(headers) = cors.preflight(&self.head) {
+            let mut response = Response::new(Source::Local(Bytes::new()));
+            *response.headers_mut() = headers;
+            return Ok(response);
+        }
+
+        let origin = cors.allowed_origin(&self.head.headers);
+        let mut response = match self.forward(found, handler, entry).await {
+            Err(status) if status.is_server_error() => local_response(status, None),
+            outcome => outcome?,
+        };
+
+        cors.apply(origin, response.headers_mut());
+        Ok(response)
+    }
+
     /// Applies the route's filters, and sends the request to one of its backends.
     pub async fn forward(
         &mut self,
@@ -90,6 +114,7 @@ impl Exchange<'_> {
             None => {
                 let (pool, backend_filters) = self.choose_backend(found, handler)?;
                 self.rewrite_headers(settings);
+                mirror::start(&handler.mirrors, &self.head, &mut self.body, found.group, self.dialer);
                 backend_filters.request.apply(&mut self.head.headers);
 
                 let mut response = self.send(pool, settings, entry).await?;
@@ -191,10 +216,10 @@ impl Exchange<'_> {
 
         let mut deadline = settings.total_timeout.map(|limit| Box::pin(tokio::time::sleep(limit)));
         let (mut response, _lease) = match &mut deadline {
-            None => pool.forward(request, settings, self.dialer, entry).await?,
+            None => pool.forward(request, settings, self.dialer, &mut entry.endpoint).await?,
             // Boxed, so that other requests do not carry a second copy of its state.
             Some(deadline) => tokio::select! {
-                outcome = Box::pin(pool.forward(request, settings, self.dialer, entry)) => outcome?,
+                outcome = Box::pin(pool.forward(request, settings, self.dialer, &mut entry.endpoint)) => outcome?,
                 () = deadline => return Err(StatusCode::GATEWAY_TIMEOUT),
             },
         };
@@ -237,22 +262,6 @@ fn redirection(
 
     let root = settings.app_root.as_ref()?;
     (uri.path() == "/" && root != "/").then(|| (StatusCode::FOUND, root.clone()))
-}
-
-/// Converts the request to the backend's HTTP version.
-fn backend_request(mut head: Parts, body: Upload, protocol: Protocol) -> Option<Request<Upload>> {
-    let mut uri = Uri::builder().path_and_query(head.uri.path_and_query()?.clone());
-    if protocol.http2 {
-        uri = uri
-            .scheme(if protocol.tls { "https" } else { "http" })
-            .authority(head.headers.remove(HOST)?.as_bytes());
-    } else if !body.is_end_stream() && !head.headers.contains_key(CONTENT_LENGTH) {
-        head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
-    }
-
-    head.uri = uri.build().ok()?;
-    head.version = Version::HTTP_11;
-    Some(Request::from_parts(head, body))
 }
 
 /// Relays an upgraded connection. `_slot` holds the client's connection slot until it ends.

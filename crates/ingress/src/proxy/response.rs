@@ -35,8 +35,9 @@ pub struct Download {
 pub fn local_response(status: StatusCode, header: Option<(HeaderName, HeaderValue)>) -> Response<Source> {
     let explanation = match status.as_u16() {
         404 => "no route matches this host and path",
+        421 => "this connection was opened for another listener",
         500 => "the route or its backend is invalid",
-        502 => "the service refused or closed the connection",
+        502 => "the service refused or closed the connection, or TLS to it failed",
         503 => "the service has no ready endpoint, or the route is invalid",
         504 => "the service did not respond, or a NetworkPolicy blocks the proxy",
         _ => "",

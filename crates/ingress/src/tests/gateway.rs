@@ -1,22 +1,29 @@
 //! Tests of the Gateway API. The expectations follow its specification.
 
+mod addresses;
+mod backend_tls;
+mod cors;
+mod mirrors;
 mod routing;
 mod status;
 
 use std::collections::BTreeMap;
 
 use api::Kind;
-use api::gateway::{CONTROLLER, Class, Gateway, Grant, Resource, Route as RouteSpec};
-use api::typed::Namespace;
+use api::gateway::{CONTROLLER, CURRENT_BEHAVIOR, Class, Gateway, Grant, Resource, Route as RouteSpec};
+use api::typed::{ConfigMap, Namespace};
 
 use super::*;
-use crate::gateway::{GatewayPlan, Inputs, RoutePlan, plan_gateways, plan_route};
+use crate::gateway::{GatewayPlan, Inputs, PolicyPlan, RoutePlan, plan_gateways, plan_route};
 
 /// Every namespace has the label `team` with its name. Every Service except `absent` exists, with port 80.
 #[derive(Default)]
 struct Objects {
     gateways: Vec<Arc<GatewayPlan>>,
     grants: BTreeMap<String, Grant>,
+    policies: Vec<Arc<PolicyPlan>>,
+    /// In every ConfigMap.
+    ca_pem: String,
 }
 
 impl Inputs for Objects {
@@ -24,8 +31,9 @@ impl Inputs for Objects {
         let json = match name {
             _ if kind == Namespace::KIND => json!({"metadata": {"name": name, "labels": {"team": name}}}),
             "absent" => return None,
+            _ if kind == ConfigMap::KIND => json!({"data": {"ca.crt": self.ca_pem}}),
             "alias" => json!({"spec": {"externalName": "example.test", "ports": [{"port": 80}]}}),
-            _ => json!({"spec": {"ports": [{"port": 80}]}}),
+            _ => json!({"metadata": {"name": name}, "spec": {"ports": [{"name": "main", "port": 80}]}}),
         };
 
         Some(Object(json).into())
@@ -33,6 +41,10 @@ impl Inputs for Objects {
 
     fn grants(&mut self, namespace: &str) -> Vec<Grant> {
         Vec::from_iter(self.grants.get(namespace).cloned())
+    }
+
+    fn tls_policies(&mut self, _: &str) -> Vec<Arc<PolicyPlan>> {
+        self.policies.clone()
     }
 
     fn gateway(&mut self, namespace: &str, name: &str) -> Option<Arc<GatewayPlan>> {
@@ -79,9 +91,22 @@ impl Objects {
 }
 
 fn object(namespace: &str, name: &str, spec: Value) -> Object {
-    Object(
-        json!({"metadata": {"namespace": namespace, "name": name, "uid": "u", "generation": 3}, "spec": spec}),
-    )
+    let metadata = json!({"namespace": namespace, "name": name, "uid": "u", "generation": 3});
+    let mut object = Object(json!({"metadata": metadata, "spec": spec}));
+    object.set_annotation(CURRENT_BEHAVIOR, "true");
+    object
+}
+
+/// Serves one rule. Its backends, and then its mirrors, have these addresses.
+fn serve_rule_at(objects: &mut Objects, rule: Value, addresses: &[Address]) -> TestProxy {
+    let mut routes = Routes::default();
+    objects.plan(Resource::HttpRoute, "shop", json!({"rules": [rule]})).add_to(&mut routes);
+
+    let endpoints =
+        addresses.iter().map(|address| Endpoints { ready: vec![address.clone()], ..Endpoints::default() });
+    let site = TestProxy::listen(routes, Port::HTTP);
+    site.proxy.update(&[], vec![(site.routes.clone(), endpoints.collect())]);
+    site
 }
 
 fn http_listener(name: &str, hostname: &str) -> Value {

@@ -38,7 +38,7 @@ fn reach_of(host: &str) -> Reach {
     }
 }
 
-async fn start_named_backend(name: String) -> Address {
+pub async fn start_named_backend(name: String) -> Address {
     let (listener, address) = listen().await;
     clock::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {

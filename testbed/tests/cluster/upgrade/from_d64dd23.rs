@@ -8,6 +8,8 @@ use super::{
     until_version_is_raised, upgrade, upgrade_all, upgrade_by_own_command, upgrades_one_node_and_rolls_back,
 };
 use crate::support::backup_steps;
+use crate::support::gateway::{backend, conditions, install_definitions, object, start_mirrors};
+use crate::support::ingress::curl_outside;
 use crate::support::receiver::Receiver;
 use crate::support::shell::{expect_exit, expect_success, sh};
 use crate::support::world::web_deployment;
@@ -90,6 +92,61 @@ fn exec_files_of_a_running_pod_disappear_and_stop_accumulating() {
     // A probe has a file while it starts.
     world.until("no file is left", || exec_files().is_empty());
     assert_eq!(container(), container_before);
+}
+
+#[test]
+fn gateways_and_policies_keep_their_behavior() {
+    const SHARED: &str = "10.77.0.200";
+    const OWN: &str = "10.77.0.201";
+
+    let world = &cluster_of_release(FOURTH_RELEASE);
+    world.load_image(0);
+    install_definitions(world, 0);
+    start_mirrors(world, 0, &["default/web"]);
+    sh(world, 0, &format!("skein address-pool add {SHARED}-{OWN}"));
+
+    let listeners = json!([{"name": "web", "protocol": "HTTP", "port": 80}]);
+    for (name, addresses) in [("first", json!([])), ("second", json!([])), ("third", json!([{"value": OWN}]))]
+    {
+        let spec = json!({"gatewayClassName": "skein", "listeners": listeners, "addresses": addresses});
+        world.apply(0, &object("Gateway", name, spec));
+    }
+
+    let route = json!({"parentRefs": [{"name": "first"}, {"name": "third"}], "rules": [{"backendRefs": [backend("web", 1)]}]});
+    let validation = json!({"hostname": "web.test", "wellKnownCACertificates": "System"});
+    let policy =
+        json!({"targetRefs": [{"group": "", "kind": "Service", "name": "web"}], "validation": validation});
+    world.apply(0, &object("HTTPRoute", "web", route));
+    world.apply(0, &object("BackendTLSPolicy", "web", policy));
+
+    let until_served = |address: &str| {
+        world.until(address, || curl_outside(world, address, "-m 2 web.test").starts_with("web\n"));
+    };
+    let statuses = || {
+        let statuses =
+            ["first", "second", "third"].map(|name| world.get(0, "gateway", name)["status"].take());
+        statuses.map(|status| (conditions(&status), status["addresses"].clone()))
+    };
+    until_served(SHARED);
+    world.until("the address is published", || statuses()[0].1[0]["value"] == SHARED);
+    let before = statuses();
+
+    upgrade(world, 0, false);
+    expect_exit(world, 0, "skein annotate gateway second skein.dev/own-address=true", 1, "to be upgraded");
+    for index in 1..HOSTS {
+        upgrade(world, index, false);
+    }
+    until_version_is_raised(world);
+
+    world.until("the policy says that it is not applied", || {
+        conditions(&world.get(0, "backendtlspolicy", "web")["status"]["ancestors"][0]).contains("Pending")
+    });
+    until_served(SHARED);
+    assert_eq!(statuses(), before);
+    assert!(!sh(world, 0, "skein get services").contains("gateway-"));
+
+    sh(world, 0, "skein annotate gateway third skein.dev/current-behavior=true");
+    until_served(OWN);
 }
 
 #[test]

@@ -6,21 +6,27 @@ use std::time::Duration;
 
 use agent_cluster::clock;
 use agent_cluster::store::object_cache::Key;
-use agent_cluster::store::{Store, TransactionBuilder, read_unversioned};
+use agent_cluster::store::{Store, TransactionBuilder, get_shared, read_unversioned, shared_object};
 use agent_objects::objects::{Objects, WriteOptions, write_error};
 use api::errors::ApiError;
+use api::gateway::address::{Request, service_name};
 use api::gateway::{CLASS, CLASS_REQUEST, CONTROLLER, Resource};
-use api::{definitions, duration, keys};
+use api::typed::Service;
+use api::{duration, keys};
+use control::features;
+use control::gateway_addresses::{Allocation, allocation};
 use control::ingresses::ListeningNode;
+use ingress::Entrance;
 use ingress::gateway::status::{ListenerState, Status};
-use ingress::gateway::{ListenerId, ListenerPlan};
+use ingress::gateway::{GatewayPlan, ListenerId, ListenerPlan, Problem, Reason};
 use parking_lot::Mutex;
 use raft_store::{Epoch, View};
 use serde_json::json;
 use tokio::sync::Notify;
 use tracing::{debug, warn};
 
-use super::{Gateways, gateway_key, listener_key};
+use super::addresses::Refusals;
+use super::{Gateways, class_definition_key, gateway_key, listener_key};
 
 /// The limits of one transaction, which a single larger object may exceed.
 const MAX_BATCH_OBJECTS: usize = 64;
@@ -34,6 +40,45 @@ pub struct Surroundings<'a> {
     pub nodes: &'a [ListeningNode],
     /// By the keys of listeners.
     pub certificate_errors: &'a BTreeMap<Key, String>,
+    pub refusals: &'a Refusals,
+}
+
+impl Surroundings<'_> {
+    fn is_listening_or_replaceable(&self, holder: &str) -> bool {
+        self.nodes.iter().any(|node| node.name == holder || node.may_hold_addresses)
+    }
+
+    /// A Gateway's own address, or why it has none. `None` while a specific address is being assigned: clients take
+    /// the first status of a generation as the answer to their request.
+    fn own_address(
+        &self,
+        key: &Key,
+        plan: &GatewayPlan,
+        request: &Request,
+    ) -> Option<Result<String, Problem>> {
+        let unassigned = |message: &str| Err(Reason::AddressNotAssigned.because(message));
+        if let Some(message) = self.refusals.get(key) {
+            return Some(unassigned(message));
+        }
+
+        let name = service_name(&plan.identity);
+        let service = get_shared(self.view, Service::KIND, &plan.identity.namespace, &name);
+        let is_specific = request.address.is_some();
+
+        Some(match allocation(&plan.identity, request, service.as_deref()) {
+            Allocation::Pending if is_specific => return None,
+            Allocation::Pending => unassigned(&format!("Service {name} has no address yet")),
+            Allocation::Failed(message) if is_specific => Err(Reason::AddressNotUsable.because(message)),
+            Allocation::Failed(message) => unassigned(message),
+            // The address stays in the status while it moves away from a failed node, because DNS records follow it.
+            Allocation::Held { address, holder } if self.is_listening_or_replaceable(holder) => {
+                Ok(address.to_string())
+            }
+            Allocation::Held { address, holder } => Err(Reason::Pending.because(format!(
+                "{address} is held by node {holder}, whose proxy is not listening: see the Gateway's events"
+            ))),
+        })
+    }
 }
 
 impl Gateways {
@@ -42,7 +87,7 @@ impl Gateways {
     }
 
     pub fn outdate_all_statuses(&mut self) {
-        self.outdated_statuses.extend(self.routes.keys().cloned());
+        self.outdated_statuses.extend(self.routes.keys().chain(self.policies.keys()).cloned());
         self.outdate_shared_statuses();
     }
 
@@ -76,34 +121,55 @@ impl Gateways {
             return Some(Status::of_route(plan));
         }
 
+        if let Some((plan, _)) = self.policies.get(key) {
+            return Some(Status::of_policy(plan, self.routes.values().map(|(route, _)| route)));
+        }
+
         if let Some(class) = self.classes.get(key) {
-            return Some(Status::of_class(class));
+            // Nodes of an earlier release lack some of the features.
+            let view = surroundings.view;
+            let is_upgraded = view.version() >= features::GATEWAY_ADDRESSES;
+            let definition = if is_upgraded { view.get(class_definition_key().as_bytes()) } else { None };
+            return Some(Status::of_class(class, definition.and_then(shared_object).as_deref()));
         }
 
         if let Some(plan) = self.plans.get(key) {
-            let Surroundings { addresses, nodes, certificate_errors, .. } = surroundings;
-            let state_of = |listener: &ListenerPlan| {
-                let closed_node = nodes.iter().find(|node| !node.has_port(listener.spec.port));
-                ListenerState {
-                    attached_routes: self
-                        .attached_routes
-                        .get(&ListenerId::new(plan, listener))
-                        .copied()
-                        .unwrap_or(0),
-                    certificate_error: certificate_errors
-                        .get(&listener_key(key, listener))
-                        .map(String::as_str),
-                    node_without_port: closed_node.map(|node| node.name.as_str()),
-                }
-            };
-
-            return Some(Status::of_gateway(plan, addresses, state_of));
+            return self.gateway_status(key, plan, surroundings);
         }
 
         let gateway = self.specs.get(key)?;
         let class = surroundings.view.get(keys::object(Resource::Class.kind(), "", CLASS).as_bytes());
         let lacks_class = gateway.gateway_class_name == CLASS && class.is_none();
         lacks_class.then(|| Status::of_gateway_without_class(&gateway.identity))
+    }
+
+    fn gateway_status(
+        &self,
+        key: &Key,
+        plan: &GatewayPlan,
+        surroundings: &Surroundings<'_>,
+    ) -> Option<Status> {
+        let addresses = match &plan.address_request {
+            Ok(None) => Ok(surroundings.addresses.to_vec()),
+            Ok(Some(request)) => surroundings.own_address(key, plan, request)?.map(|address| vec![address]),
+            Err(error) => Err(Reason::AddressNotUsable.because(error.to_string())),
+        };
+
+        // A Gateway with its own address opens no port on the nodes.
+        let nodes = if plan.entrance == Entrance::Shared { surroundings.nodes } else { &[] };
+        let state_of = |listener: &ListenerPlan| {
+            let closed_node = nodes.iter().find(|node| !node.has_port(listener.spec.port));
+            let attached_routes = self.attached_routes.get(&ListenerId::new(plan, listener));
+            let certificate_error = surroundings.certificate_errors.get(&listener_key(key, listener));
+
+            ListenerState {
+                attached_routes: attached_routes.copied().unwrap_or(0),
+                certificate_error: certificate_error.map(String::as_str),
+                node_without_port: closed_node.map(|node| node.name.as_str()),
+            }
+        };
+
+        Some(Status::of_gateway(plan, addresses.as_deref(), state_of))
     }
 }
 
@@ -178,7 +244,7 @@ pub async fn create_class_on_request(objects: &Objects, epoch: Epoch) {
     const CLASS_RETRY_DELAY: Duration = Duration::from_secs(10);
 
     let kind = Resource::Class.kind();
-    let definition = definitions::key(kind.group, kind.plural);
+    let definition = class_definition_key();
     let mut changes = objects.store.subscribe().key(CLASS_REQUEST).key(&definition);
 
     let served_kind = |view: &View| {

@@ -1,9 +1,10 @@
 //! Compares a proxy that is updated group by group with one that gets all Ingresses and routes as a single table.
 
 use ::ingress::gateway::status::Status;
-use ::ingress::{Dialer, Proxy};
+use ::ingress::{Dialer, Entrance, Proxy};
 use agent_cluster::testing::Bed;
-use api::gateway::{CONTROLLER, GROUP, Resource};
+use api::gateway::address::OWN_ADDRESS;
+use api::gateway::{CONTROLLER, CURRENT_BEHAVIOR, GROUP, Resource};
 use base64::Engine;
 use raft_store::Op;
 use serde_json::{Value, json};
@@ -67,6 +68,12 @@ fn random_gateway_object(resource: Resource, rng: &mut Rng) -> (&'static str, Va
             let listeners = [listener(rng), listener(rng)];
             (pick(rng, &["g0", "g1"]), json!({"gatewayClassName": "skein", "listeners": listeners}))
         }
+        Resource::TlsPolicy => {
+            let target = json!({"name": format!("s{}", rng.below(4))});
+            let validation =
+                json!({"hostname": "a.test", "wellKnownCACertificates": pick(rng, &["System", ""])});
+            (pick(rng, &["p0", "p1"]), json!({"targetRefs": [target], "validation": validation}))
+        }
         Resource::Grant => {
             let from =
                 json!({"group": GROUP, "kind": pick(rng, &["HTTPRoute", "Gateway"]), "namespace": "shop"});
@@ -89,17 +96,20 @@ fn random_gateway_object(resource: Resource, rng: &mut Rng) -> (&'static str, Va
 }
 
 fn random_gateway_change(bed: &mut Bed, rng: &mut Rng) {
-    let resource = match rng.below(12) {
+    let resource = match rng.below(14) {
         0 => Resource::Class,
         1..=3 => Resource::Gateway,
         4 => Resource::Grant,
+        5..=6 => Resource::TlsPolicy,
         _ => Resource::HttpRoute,
     };
 
     let (name, spec) = random_gateway_object(resource, rng);
     let namespace = pick(rng, &["default", "shop"]);
     let key = keys::object(resource.kind(), namespace, name).into();
-    let object = json!({"metadata": {"namespace": namespace, "name": name}, "spec": spec});
+    let annotations = json!({CURRENT_BEHAVIOR: "true", OWN_ADDRESS: pick(rng, &["false", "false", "true"])});
+    let object =
+        json!({"metadata": {"namespace": namespace, "name": name, "annotations": annotations}, "spec": spec});
 
     let is_deletion = resource != Resource::Class && rng.below(6) == 0;
     let value = object.to_string().into_bytes().into();
@@ -126,8 +136,13 @@ fn cluster_with_gateway_class() -> Bed {
 
 /// Applies the statuses that `groups` has marked as outdated.
 fn update_statuses(groups: &mut Groups, view: &View, statuses: &mut BTreeMap<Key, Status>) {
-    let surroundings =
-        Surroundings { view, addresses: &[], nodes: &[], certificate_errors: &groups.certificate_errors };
+    let surroundings = Surroundings {
+        view,
+        addresses: &[],
+        nodes: &[],
+        certificate_errors: &groups.certificate_errors,
+        refusals: &BTreeMap::new(),
+    };
     statuses.extend(groups.gateways.take_outdated_statuses(&surroundings));
 }
 
@@ -221,11 +236,13 @@ fn incremental_routes_equal_a_full_rebuild_after_any_changes() {
             let whole = single_table_proxy(&rebuilt_groups, &view);
             for host in ["a.test", "b.test", "c.test", "d.other", "e.test", "f.e.test", "e.other"] {
                 for path in ["/", "/x", "/x/y/z"] {
-                    assert_eq!(
-                        proxy.explain(host, 443, path),
-                        whole.explain(host, 443, path),
-                        "seed {seed}, round {round}: {host}{path}"
-                    );
+                    for entrance in [Entrance::Shared, Entrance::of_gateway("shop", "g0")] {
+                        assert_eq!(
+                            proxy.explain(&entrance, host, 443, path),
+                            whole.explain(&entrance, host, 443, path),
+                            "seed {seed}, round {round}: {host}{path}"
+                        );
+                    }
                 }
             }
         }

@@ -1,11 +1,14 @@
-//! Keeps a user's Gateways and routes from taking another namespace's hosts, and from opening ports on the nodes.
+//! Keeps a user's Gateways and routes from taking another namespace's hosts, from opening ports on the nodes, and from
+//! taking an address that the user could not give to a Service.
 
 use std::collections::BTreeSet;
 
 use agent_cluster::store::TransactionBuilder;
 use api::Kind;
 use api::errors::ApiError;
+use api::gateway::address::{self, OWN_ADDRESS};
 use api::gateway::{Gateway, Resource, Route};
+use api::typed::Service;
 use control::features;
 use control::ingress_hosts::{GatewayObjects, Host, LOCK, RequestedHosts};
 
@@ -20,15 +23,21 @@ pub(super) fn check(
     plan: TransactionBuilder,
 ) -> Result<TransactionBuilder, ApiError> {
     let view = write.view;
+    if write.kind == Service::KIND {
+        check_service(caller, write)?;
+    }
+
     let Some(resource) = Resource::of(write.kind) else { return Ok(plan) };
-    if view.version() < features::GATEWAY_API || !changes_spec(write.old, write.new) {
+    let is_changed =
+        changes_spec(write.old, write.new) || (resource == Resource::Gateway && changes_address(write));
+    if view.version() < features::GATEWAY_API || !is_changed {
         return Ok(plan);
     }
 
     match resource {
         Resource::Gateway => check_gateway(caller, write)?,
         Resource::HttpRoute | Resource::GrpcRoute => check_route(caller, write, resource)?,
-        Resource::Class | Resource::Grant => return Ok(plan),
+        Resource::Class | Resource::Grant | Resource::TlsPolicy => return Ok(plan),
     }
 
     // The kind's rules have already added the write of the lock.
@@ -37,6 +46,30 @@ pub(super) fn check(
 
 fn may_update(caller: &Caller, kind: &Kind, namespace: &str) -> bool {
     caller.may(&Attributes::kind("update", kind).named(namespace, ""))
+}
+
+/// The Service decides who reaches the Gateway.
+fn check_service(caller: &Caller, write: WriteAttempt<'_>) -> Result<(), ApiError> {
+    let is_of_gateway = address::is_service(write.new) || write.old.is_some_and(address::is_service);
+    if is_of_gateway && !may_update(caller, Resource::Gateway.kind(), write.new.namespace()) {
+        return Err(write.denied(
+            "it holds the address of a Gateway, so it needs the permission to update gateways".into(),
+        ));
+    }
+
+    Ok(())
+}
+
+fn changes_address(write: WriteAttempt<'_>) -> bool {
+    let request = |gateway: Gateway| {
+        (
+            gateway.gateway_class_name,
+            gateway.addresses,
+            gateway.address_annotations,
+            gateway.has_current_behavior,
+        )
+    };
+    write.old.and_then(Gateway::of).map(request) != Gateway::of(write.new).map(request)
 }
 
 /// The hosts that the write adds, or that become served through it.
@@ -50,14 +83,34 @@ fn check_gateway(caller: &Caller, write: WriteAttempt<'_>) -> Result<(), ApiErro
     let old = write.old.and_then(Gateway::of);
     let objects = GatewayObjects::read(write.view);
 
+    // The request of a class does not count: withdrawing it would move the Gateway's ports to the nodes.
+    let has_own_address =
+        |gateway: &Gateway| gateway.asks_for_address() && write.view.version() >= features::GATEWAY_ADDRESSES;
+
+    let create_services = Attributes::kind("create", Service::KIND).named(write.new.namespace(), "");
+    if has_own_address(&new)
+        && !objects.is_foreign(&new)
+        && changes_address(write)
+        && !caller.may(&create_services)
+    {
+        return Err(write.denied(
+            "its own address is a load balancer, so it needs the permission to create services".into(),
+        ));
+    }
+
     // A class that does not exist yet may turn out to be skein's.
     let extra_ports = |gateway: &Gateway| -> BTreeSet<u16> {
-        if objects.is_foreign(gateway) { BTreeSet::new() } else { gateway.extra_ports().collect() }
+        if objects.is_foreign(gateway) || has_own_address(gateway) {
+            BTreeSet::new()
+        } else {
+            gateway.extra_ports().collect()
+        }
     };
     let old_ports = old.as_ref().map(extra_ports).unwrap_or_default();
     if let Some(port) = extra_ports(&new).difference(&old_ports).next() {
         return Err(write.denied(format!(
-            "port {port} would be opened on every node: use port 80 or 443, or ask an administrator to add this listener"
+            "port {port} would be opened on every node: use port 80 or 443, annotate the Gateway with \
+             {OWN_ADDRESS}=true, or ask an administrator to add this listener"
         )));
     }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use agent_cluster::store::TransactionBuilder;
 use api::Object;
 use api::errors::{ApiError, Reason};
+use api::ingress::loans::{self, LEND_PATHS, Loan};
 use api::typed::{Endpoints, Ingress, IngressClass, Service};
 use control::ingress_hosts::{
     self, Conflict, GatewayObjects, Host, Hosts, LOCK, backends, external_name, hosts,
@@ -14,7 +15,7 @@ use control::ingress_hosts::{
 
 use super::{WriteAttempt, list_shared};
 use crate::access::{Attributes, Caller};
-use crate::objects::ingress::as_object_refs;
+use crate::objects::ingress::{as_object_refs, lenders};
 
 pub(super) fn check(
     caller: &Caller,
@@ -26,6 +27,7 @@ pub(super) fn check(
         // The kind's rules have already added the write of the lock.
         Ingress::ID if ingress_hosts::changes_claim(write.old, write.new) => {
             check_ingress(caller, write)?;
+            check_loans(write)?;
             plan
         }
         Service::ID if check_service(caller, write)? => plan.put(LOCK, view.revision().0.to_string()),
@@ -71,6 +73,27 @@ fn check_ingress(caller: &Caller, write: WriteAttempt<'_>) -> Result<(), ApiErro
     check_new_hosts(caller, write, new_hosts, &GatewayObjects::read(write.view))
 }
 
+/// Refuses the borrowed paths that the write adds without a loan. The proxy checks all of them, all the time.
+fn check_loans(write: WriteAttempt<'_>) -> Result<(), ApiError> {
+    let Some(host) = loans::borrowed_hosts(write.new).pop_first() else { return Ok(()) };
+
+    // Another controller would serve the borrower's certificate, and would not notice the end of the loan.
+    if !is_served(write)(write.new) {
+        return Err(write.denied(format!(
+            "host \"{host}\" is borrowed, which only skein's proxy supports: set 'ingressClassName: skein'"
+        )));
+    }
+
+    let lenders = lenders(write.view);
+    let granted: Vec<Loan<'_>> = lenders.iter().map(|lender| &**lender).flat_map(loans::granted).collect();
+    let added = &loans::needed(write.new) - &write.old.map(loans::needed).unwrap_or_default();
+
+    match added.iter().find(|loan| !loan.is_among(&granted)) {
+        Some(loan) => Err(write.denied(loan.refusal())),
+        None => Ok(()),
+    }
+}
+
 /// Sharing a host takes the permission to change the object that has it.
 pub(super) fn check_new_hosts(
     caller: &Caller,
@@ -87,6 +110,15 @@ pub(super) fn check_new_hosts(
     };
     match all_hosts.conflicts(write.new, new_hosts).iter().find(|conflict| !may_share(conflict)) {
         None => Ok(()),
+        Some(Conflict { host: Host::Exact(host), other_kind, .. })
+            if write.kind == Ingress::KIND && *other_kind == Ingress::KIND =>
+        {
+            Err(write.denied(format!(
+                "host \"{host}\" is used in another namespace: choose another host, ask its owner to lend a path with \
+                 the annotation {LEND_PATHS}={}=/PATH, or ask an administrator to create this Ingress",
+                write.new.namespace()
+            )))
+        }
         Some(Conflict { host, .. }) => Err(write.denied(format!(
             "host \"{host}\" is used in another namespace: choose another host, or ask an administrator to create \
              this {}",

@@ -13,7 +13,7 @@ async fn serve(objects: &mut Objects, port: u16, specs: &[Value]) -> TestProxy {
     site::start(routes, Port { number: port, has_tls: false }).await
 }
 
-async fn serve_rules(rules: Value) -> TestProxy {
+pub async fn serve_rules(rules: Value) -> TestProxy {
     serve(&mut Objects::with_listeners(json!([http_listener("web", "")])), 80, &[json!({"rules": rules})])
         .await
 }
@@ -247,19 +247,28 @@ fn listener_offers_the_certificate_for_the_requested_name() {
 
     let mut certificates = BTreeMap::new();
     let mut routes = Routes::default();
-    let outcome = objects.gateways[0].listeners[0].add_certificates(&mut routes, &mut |_, _, name| {
-        let pair = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
-        certificates.insert(name.to_owned(), pair.cert.der().clone());
+    let outcome = objects.gateways[0].listeners[0].add_certificates(
+        &objects.gateways[0],
+        &mut routes,
+        &mut |_, _, name| {
+            let pair = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+            certificates.insert(name.to_owned(), pair.cert.der().clone());
 
-        let [crt, key] = [pair.cert.pem(), pair.signing_key.serialize_pem()].map(|pem| STANDARD.encode(pem));
-        Ok(Object(json!({"data": {"tls.crt": crt, "tls.key": key}})))
-    });
+            let [crt, key] =
+                [pair.cert.pem(), pair.signing_key.serialize_pem()].map(|pem| STANDARD.encode(pem));
+            Ok(Object(json!({"data": {"tls.crt": crt, "tls.key": key}})))
+        },
+    );
     assert_eq!(outcome, Ok(()));
 
     for (host, expected) in [("a.test", "a.test"), ("b.test", "b.test"), ("c.test", "a.test")] {
-        assert_eq!(routes.certificate_for("", 8443, host).unwrap().cert[0], certificates[expected], "{host}");
+        assert_eq!(
+            routes.certificate_for("", &Entrance::Shared, 8443, host).unwrap().cert[0],
+            certificates[expected],
+            "{host}"
+        );
     }
-    assert!(routes.certificate_for("", 443, "a.test").is_none());
+    assert!(routes.certificate_for("", &Entrance::Shared, 443, "a.test").is_none());
 }
 
 #[tokio::test]

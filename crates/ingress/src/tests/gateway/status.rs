@@ -5,12 +5,12 @@ use crate::gateway::status::{ListenerState, Status};
 
 const NOW: &str = "2026-01-01T00:00:00Z";
 
-fn written(status: Status) -> Value {
+pub fn written(status: Status) -> Value {
     status.merged_into(&object("shop", "any", json!({})), NOW).unwrap().0["status"].take()
 }
 
 /// Each condition as `TYPE=STATUS/REASON`.
-fn conditions(holder: &Value) -> String {
+pub fn conditions(holder: &Value) -> String {
     let describe = |condition: &Value| {
         assert_eq!(
             (&condition["observedGeneration"], &condition["lastTransitionTime"]),
@@ -22,8 +22,10 @@ fn conditions(holder: &Value) -> String {
     holder["conditions"].as_array().unwrap().iter().map(describe).collect::<Vec<_>>().join(" ")
 }
 
-fn gateway_status(objects: &Objects, index: usize) -> Value {
-    written(Status::of_gateway(&objects.gateways[index], &["192.0.2.1".into()], |_| ListenerState::default()))
+pub fn gateway_status(objects: &Objects, index: usize) -> Value {
+    written(Status::of_gateway(&objects.gateways[index], Ok(&["192.0.2.1".into()]), |_| {
+        ListenerState::default()
+    }))
 }
 
 fn route_conditions(objects: &mut Objects, namespace: &str, spec: Value) -> String {
@@ -165,7 +167,7 @@ fn gateway_with_unsupported_restrictions_is_not_served() {
     let https = json!({"name": "tls", "protocol": "HTTPS", "port": 443, "tls": {"certificateRefs": [{"name": "tls"}]}});
 
     for (field, value, expected) in [
-        ("addresses", json!([{"value": "192.0.2.9"}]), "Accepted=False/UnsupportedAddress"),
+        ("addresses", json!([{"type": "Hostname", "value": "a.test"}]), "Accepted=False/UnsupportedAddress"),
         ("infrastructure", json!({"parametersRef": {}}), "Accepted=False/InvalidParameters"),
         ("tls", json!({"frontend": {}}), "Accepted=False/ListenersNotValid"),
     ] {

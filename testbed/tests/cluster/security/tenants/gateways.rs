@@ -1,5 +1,6 @@
 //! Hosts belong to a namespace, whether an Ingress, a Gateway or a route has them.
 
+use api::gateway::address::OWN_ADDRESS;
 use testbed::gateway::GROUP;
 
 use super::*;
@@ -71,4 +72,26 @@ pub(super) fn hosts_are_owned_across_both_apis(ann: Ann<'_>) {
 
     let issuer = json!({"metadata": {"annotations": {"cert-manager.io/cluster-issuer": "later"}}});
     ann.may_not("PATCH", &format!("{GATEWAYS}/own"), &issuer, "cannot use ClusterIssuer");
+
+    own_address_frees_ports_but_not_hosts(ann);
+}
+
+fn own_address_frees_ports_but_not_hosts(ann: Ann<'_>) {
+    let annotations = |value: &str| json!({OWN_ADDRESS: value});
+    let separate = |hostname| {
+        let mut manifest = gateway("ann/separate", hostname, 8022, "Same");
+        manifest["metadata"]["annotations"] = annotations("true");
+        manifest
+    };
+
+    ann.may_not("POST", GATEWAYS, &separate(Some("mail.test")), TAKEN);
+    ann.may_not("POST", GATEWAYS, &separate(None), "specify a hostname");
+    ann.may("POST", GATEWAYS, &separate(Some("separate.example")));
+
+    let path = format!("{GATEWAYS}/separate");
+    for (value, refusal) in [("false", "would be opened on every node"), ("yes", "must be true or false")] {
+        ann.may_not("PATCH", &path, &json!({"metadata": {"annotations": annotations(value)}}), refusal);
+    }
+
+    ann.world.run(ann.host, &["skein", "delete", "-n", "ann", "gateway", "separate"]);
 }

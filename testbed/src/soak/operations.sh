@@ -78,6 +78,21 @@ SCRIPT
 {apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: steady}, spec: {rules: [$(ingress_rule steady)]}}
 YAML
     eventually prints hello fetch --header "host: steady.test" "http://$address/"
+
+    eventually define_gateway_kind GatewayClass gatewayclasses Cluster
+    eventually define_gateway_kind Gateway gateways Namespaced
+    eventually define_gateway_kind HTTPRoute httproutes Namespaced
+    eventually define_gateway_kind BackendTLSPolicy backendtlspolicies Namespaced
+}
+
+# define_gateway_kind KIND PLURAL SCOPE
+define_gateway_kind() {
+    apply <<YAML
+{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition,
+  metadata: {name: $2.gateway.networking.k8s.io, annotations: {api-approved.kubernetes.io: unapproved}},
+  spec: {group: gateway.networking.k8s.io, scope: $3, names: {kind: $1, plural: $2}, versions: [{name: v1, served: true, storage: true,
+    subresources: {status: {}}, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]}}
+YAML
 }
 
 ingress_rule() {
@@ -112,6 +127,22 @@ SCRIPT
 # The node has one such device, so the next round fails unless this one has freed it.
 repeat_device() {
     eventually skein run --rm --name "$name" --device soak.test/device=a small:1 test -c /dev/a
+}
+
+# Plays the part of another scheduler.
+repeat_other_scheduler() {
+    apply <<YAML
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: $name, annotations: {volume.kubernetes.io/selected-node: $HOSTNAME}},
+ spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: $name}, spec: {$pod, schedulerName: other, containers: [{$server}],
+ volumes: [{name: v, persistentVolumeClaim: {claimName: $name}}]}}
+YAML
+    eventually prints bind-completed skein get pvc "$name" --output yaml
+    prints Success api "/api/v1/namespaces/default/pods/$name/binding" --json "{\"metadata\": {\"name\": \"$name\"}, \"target\": {\"name\": \"$HOSTNAME\"}}"
+
+    skein delete pod "$name"
+    skein delete pvc "$name"
 }
 
 repeat_job_with_volumes() {
@@ -237,6 +268,43 @@ repeat_ingress() {
     skein delete ingress "$name"
 }
 
+repeat_lent_path() {
+    local path='{path: /lent, pathType: Prefix, backend: {service: {name: absent, port: {number: 80}}}}'
+    apply <<YAML
+{apiVersion: networking.k8s.io/v1, kind: Ingress, spec: {rules: [$(ingress_rule "$name")]},
+  metadata: {name: $name, annotations: {skein.dev/lend-paths: kube-public=/lent}}}
+YAML
+    apply <<YAML
+{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: $name, namespace: kube-public},
+  spec: {rules: [{host: $name.test, http: {paths: [$path]}}]}}
+YAML
+    eventually prints ' 503 ' fetch --include --header "host: $name.test" "http://$address/lent"
+    skein delete ingress "$name"
+    eventually prints ' 404 ' fetch --include --header "host: $name.test" "http://$address/lent"
+    skein delete ingress "$name" --namespace kube-public
+}
+
+# It uses the cluster IP, because an address pool would move the Ingresses of other operations. The policy names no port of the Service.
+repeat_gateway() {
+    local version='apiVersion: gateway.networking.k8s.io/v1'
+    local backend='{name: steady, port: 8080}'
+    apply <<YAML
+{$version, kind: Gateway, metadata: {name: $name, annotations: {skein.dev/own-address: "true"}},
+  spec: {gatewayClassName: skein, listeners: [{name: web, protocol: HTTP, port: 81}]}}
+---
+{$version, kind: HTTPRoute, metadata: {name: $name}, spec: {parentRefs: [{name: $name}],
+  rules: [{backendRefs: [$backend], filters: [{type: RequestMirror, requestMirror: {backendRef: $backend}}]}]}}
+---
+{$version, kind: BackendTLSPolicy, metadata: {name: $name},
+  spec: {targetRefs: [{name: steady, sectionName: tls}], validation: {hostname: steady.test, wellKnownCACertificates: System}}}
+YAML
+    eventually prints TargetNotFound skein get backendtlspolicy "$name" --output json
+    eventually skein get service "gateway-$name"
+    eventually prints hello fetch "http://$(skein get service "gateway-$name" --output 'jsonpath={.spec.clusterIP}'):81/"
+    skein delete "gateway/$name" "httproute/$name" "backendtlspolicy/$name"
+    eventually prints 'not found' skein get service "gateway-$name"
+}
+
 repeat_diagnosis() {
     apply <<YAML
 {apiVersion: networking.k8s.io/v1, kind: Ingress, spec: {rules: [$(ingress_rule "$name")]},
@@ -349,6 +417,41 @@ maintain_volume_move() {
     done
 
     check_and_remove_volume
+}
+
+# Through a hard link, the plugin cannot find the agent's own socket, and uploads the context as it does for other users.
+maintain_plugin_build() {
+    local plugin=$directory/cli-plugins/docker-buildx
+    export DOCKER_CONFIG=$directory DOCKER_HOST=unix:///run/skein/$name/docker.sock
+
+    mkdir "/run/skein/$name" "$directory/context"
+    ln /run/skein/docker.sock "/run/skein/$name/"
+    skein builder install-plugin
+
+    printf 'FROM scratch\nCOPY Dockerfile /%s\n' "$name" >"$directory/context/Dockerfile"
+    "$plugin" buildx build --tag "$name:1" "$directory/context"
+
+    skein rmi "$name:1"
+    skein builder prune --force
+    rm -r "/run/skein/$name"
+}
+
+maintain_stack_mount() {
+    local volume
+    mkdir "$directory/data"
+    echo "$name" >"$directory/data/file"
+    install /dev/stdin "$directory/docker" <<SCRIPT
+#!/bin/sh
+echo '{"services": {"a": {"image": "small:1", "scale": 0, "volumes": [{"type": "bind", "source": "$directory/data", "target": "/data"}]}}}'
+SCRIPT
+
+    (cd "$directory" && PATH=$directory:$PATH skein stack deploy --replicate-mounts 64M --mount-class local-path "$name")
+    skein stack rm "$name"
+    rm -r "$directory/data"
+
+    volume=$(skein volume ls --quiet | grep "^$name-mount-")
+    prints "$name" skein run --rm --volume "$volume:/data" small:1 cat /data/file
+    eventually skein volume rm "$volume"
 }
 
 maintain_backup() {

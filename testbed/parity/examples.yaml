@@ -267,6 +267,24 @@ attributes-class:
   type: storage.v1.VolumeAttributesClass
   skip: [metadata]
   body: {kind: VolumeAttributesClass, metadata: *global, driverName: a.test, parameters: {a: b}}
+device-class:
+  path: /apis/resource.k8s.io/v1/deviceclasses
+  type: resource.v1.DeviceClass
+  skip: [metadata]
+  body: {kind: DeviceClass, metadata: *global, spec: {selectors: [{cel: {expression: "true"}}]}}
+resource-claim:
+  path: resource.k8s.io/v1/resourceclaims
+  type: resource.v1.ResourceClaim
+  skip: [metadata]
+  body:
+    kind: ResourceClaim
+    metadata: *meta
+    spec: {devices: {requests: [{name: b, exactly: {deviceClassName: a}}, {name: c, firstAvailable: [{name: a, deviceClassName: a}]}]}}
+resource-slice:
+  path: /apis/resource.k8s.io/v1/resourceslices
+  type: resource.v1.ResourceSlice
+  skip: [metadata]
+  body: {kind: ResourceSlice, metadata: *global, spec: {driver: a.test, allNodes: true, pool: {name: p, resourceSliceCount: 1}, devices: [{name: b}]}}
 flow-schema:
   path: /apis/flowcontrol.apiserver.k8s.io/v1/flowschemas
   type: flowcontrol.v1.FlowSchema
@@ -360,7 +378,7 @@ structured-event:
   body:
     kind: Event
     metadata: *meta
-    eventTime: "2120-01-01T00:00:00.000000Z"
+    eventTime: "${minute}:00.000000Z"
     regarding: {kind: Pod, namespace: "${namespace}", name: b}
     reportingController: a.test/a
     reportingInstance: b

@@ -16,12 +16,15 @@
   differences: |
     defaults/endpoints#1 warnings: [] != ["*deprecated*"]
 
-- reason: These groups, resources and subresources are not served.
+- reason: These resources are not served.
   differences: |
-    discovery/groups#1 body.groups[resource.k8s.io]: absent != {*}
     discovery/* body*.resources[bindings]: absent != {*}
     discovery/* body*.resources[componentstatuses]: absent != {*}
 
 - reason: Some of kube-apiserver's advisory warnings about valid objects are missing.
   differences: |
     generated/* warnings: [] != [*]
+
+- reason: A PUT never creates an object. In Kubernetes it does for a few kinds, such as Lease.
+  differences: |
+    objects/created-by-an-update#1 status: 404 != 201

@@ -124,6 +124,10 @@
   differences: |
     tables/* body.columnDefinitions[*].type: "integer" != "string"
 
+- reason: The expressions of device selectors are stored without being compiled, because nothing evaluates them.
+  differences: |
+    generated/device-class#*.cel.expression=* status: 20* != 422
+
 - reason: Pods on a dead node are replaced within seconds, so they get no five-minute tolerations.
   differences: |
     defaults/pod* body.spec.tolerations: absent != [*"node.kubernetes.io/not-ready"*"node.kubernetes.io/unreachable"*]
@@ -220,6 +224,10 @@
     generated/lease#*strategy=* *: *
     generated/node#*configSource=* *: *
     generated/pod-*containers.0.restartPolicy=* *: *
+    generated/resource-slice#*spec.devices.0.allNodes=* *: *
+    generated/resource-slice#*spec.devices.0.bindingConditions=* *: *
+    generated/resource-slice#*spec.devices.0.consumesCounters=* *: *
+    generated/resource-slice#*spec.sharedCounters=* *: *
     generated/stateful-set#*maxUnavailable=* *: *
 
 - reason: Pods on a dead node are replaced within seconds, and a node's taints follow from its health. Neither is set by admission.

@@ -10,6 +10,8 @@ from server import TIMEOUT_S, Request, Server
 from values import Json, get
 
 RETRY_INTERVAL_S = 0.05
+# For the times of Events: skein deletes those that are old or in the future.
+STARTING_MINUTE = time.strftime("%Y-%m-%dT%H:%M", time.gmtime())
 # Controllers fill a new namespace. Cases start after that, so that their lists are stable.
 SETUP = [
     Step("POST", "/api/v1/namespaces", {"kind": "Namespace", "metadata": {"name": "${namespace}"}}),
@@ -20,7 +22,7 @@ SETUP = [
 
 def play(case: Case, server: Server, namespace: str, *, is_reference: bool) -> list[dict[str, Json]]:
     """Returns a response for each step. The reference must answer as the case expects, or the case tests something else."""
-    variables: dict[str, Json] = {"namespace": namespace}
+    variables: dict[str, Json] = {"namespace": namespace, "minute": STARTING_MINUTE}
     for step in SETUP:
         if not step.expects((response := _perform(step, server, variables))["status"]):
             raise CaseError(f"{case.name}: cannot set up the namespace on {server.config.host}: {response}")

@@ -45,6 +45,15 @@
   - &two {<<: *define, set: {spec.versions: [*plain, {<<: *plain, name: v2, storage: false}]}}
 
 established: [*define, *ready, {<<: *definition, compare: [spec, status]}]
+update-of-a-missing-object:
+  - {PUT: *path, body: {kind: CustomResourceDefinition, metadata: {name: "widgets.${namespace}.test"}}, status: 404}
+  - *define
+  - *ready
+  - &replace {PUT: "${namespace}.test/v1/widgets/a", body: {kind: Widget, metadata: {name: a}}, status: 404}
+  - {<<: *replace, PUT: "${namespace}.test/v1/widgets/a/status"}
+  - {<<: *replace, set: {metadata.resourceVersion: "1"}}
+  - *create
+  - {<<: *replace, status: 422, compare: [reason]}
 discovery:
   - *two
   - *ready

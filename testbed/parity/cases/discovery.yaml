@@ -10,6 +10,7 @@ networking: {GET: /apis/networking.k8s.io/v1}
 policy: {GET: /apis/policy/v1}
 certificates: {GET: /apis/certificates.k8s.io/v1}
 flow-control: {GET: /apis/flowcontrol.apiserver.k8s.io/v1}
+dynamic-resources: {GET: /apis/resource.k8s.io/v1}
 storage: {GET: /apis/storage.k8s.io/v1}
 rbac: {GET: /apis/rbac.authorization.k8s.io/v1}
 authentication: {GET: /apis/authentication.k8s.io/v1}

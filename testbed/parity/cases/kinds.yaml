@@ -13,7 +13,7 @@
     body:
       kind: Event
       metadata: {name: a, labels: {app: a}}
-      eventTime: "2120-01-01T00:00:00.000000Z"
+      eventTime: "${minute}:00.000000Z"
       regarding: {kind: Pod, namespace: "${namespace}", name: p}
       reportingController: a.test/a
       reportingInstance: a-1
@@ -68,7 +68,7 @@ event-in-both-versions:
   - {GET: "events.k8s.io/v1/events?fieldSelector=involvedObject.name=p", status: 400, compare: []}
   - {GET: "v1/events?fieldSelector=source=a.test/a", compare: [items.0.metadata.name]}
   - {GET: "events.k8s.io/v1/events?watch=true&labelSelector=app", events: 1}
-  - {PATCH: events.k8s.io/v1/events/a, type: strategic, body: {series: {count: 2, lastObservedTime: "2120-01-01T00:00:01.000000Z"}}, save: event}
+  - {PATCH: events.k8s.io/v1/events/a, type: strategic, body: {series: {count: 2, lastObservedTime: "${minute}:01.000000Z"}}, save: event}
   - {<<: *table, GET: "events.k8s.io/v1/events?fieldSelector=regarding.kind=Pod&includeObject=Object", compare: [rows.0.object, rows.0.cells.3, rows.0.cells.5]}
   - {PUT: events.k8s.io/v1/events/a, body: "${event}", set: {series.count: 3}}
   - {PATCH: events.k8s.io/v1/events/a, type: merge, body: {note: other}, status: 422, compare: [reason]}
@@ -76,7 +76,7 @@ event-in-both-versions:
   - {GET: v1/events/a, status: 404}
 event-of-the-core-version:
   - POST: v1/events
-    body: {kind: Event, metadata: {name: a}, involvedObject: {kind: Pod, namespace: "${namespace}", name: p}, message: m, count: 2, source: {component: c}, lastTimestamp: "2120-01-01T00:00:00Z"}
+    body: {kind: Event, metadata: {name: a}, involvedObject: {kind: Pod, namespace: "${namespace}", name: p}, message: m, count: 2, source: {component: c}, lastTimestamp: "${minute}:00Z"}
     compare: *core-fields
   - GET: events.k8s.io/v1/events/a
   - {DELETE: events.k8s.io/v1/events/a, compare: [status]}

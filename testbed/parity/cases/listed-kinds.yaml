@@ -52,6 +52,37 @@ address:
   - {DELETE: "/apis/networking.k8s.io/v1/ipaddresses/2001:db8::1", compare: []}
   - {<<: *address, set: {metadata.name: "2001:db8:0::1"}, status: 422, compare: [details.causes.0.field]}
   - {<<: *address, set: {metadata.name: a}, status: 422, compare: [details.causes.0.field]}
+device-class:
+  - {POST: /apis/resource.k8s.io/v1/deviceclasses, body: {kind: DeviceClass, metadata: *global, spec: {selectors: [{cel: {expression: "false"}}]}}, save: a}
+  - {PUT: &class "/apis/resource.k8s.io/v1/deviceclasses/${namespace}", body: "${a}", set: {spec.selectors.0.cel.expression: "true"}}
+  - {PATCH: *class, type: strategic, body: {spec: {config: [{opaque: {driver: a.test, parameters: {a: [1]}}}]}}}
+  - {<<: *table, GET: "/apis/resource.k8s.io/v1/deviceclasses/${namespace}?includeObject=None"}
+  - {DELETE: *class, compare: []}
+resource-claim:
+  - POST: resource.k8s.io/v1/resourceclaims?fieldValidation=Strict
+    body: {metadata: {name: a}, spec: &requests {devices: {requests: [{name: a, exactly: {deviceClassName: a.test}}]}}, status: {allocation: {}}}
+    save: a
+  - {<<: *table, GET: "resource.k8s.io/v1/resourceclaims?includeObject=None"}
+  - PUT: resource.k8s.io/v1/resourceclaims/a/status
+    body: "${a}"
+    set: {status: {allocation: {devices: {results: [{request: a, driver: a.test, pool: p, device: d}]}}}}
+  - {PATCH: resource.k8s.io/v1/resourceclaims/a/status, type: strategic, body: {status: {reservedFor: [{apiGroup: a.test, resource: things, name: a, uid: a}]}}}
+  - PATCH: resource.k8s.io/v1/resourceclaims/a/status?fieldManager=driver
+    type: apply
+    body: {apiVersion: resource.k8s.io/v1, kind: ResourceClaim, metadata: {name: a}, status: {devices: [{driver: a.test, pool: p, device: d, conditions: [*condition]}]}}
+    compare: [status]
+  - {<<: *table, GET: "resource.k8s.io/v1/resourceclaims?includeObject=None"}
+  - {DELETE: resource.k8s.io/v1/resourceclaims, compare: [kind]}
+  - {GET: resource.k8s.io/v1/resourceclaims/a, status: 404}
+resource-claim-template:
+  - {POST: resource.k8s.io/v1/resourceclaimtemplates, body: {kind: ResourceClaimTemplate, metadata: {name: a}, spec: {spec: *requests}}, save: a}
+  - {PUT: resource.k8s.io/v1/resourceclaimtemplates/a, body: "${a}", set: {metadata.labels: {a: b}}}
+  - {<<: *table, GET: "resource.k8s.io/v1/resourceclaimtemplates?includeObject=None"}
+resource-slice:
+  - POST: /apis/resource.k8s.io/v1/resourceslices
+    body: {kind: ResourceSlice, metadata: *global, spec: {driver: a.test, nodeName: "${namespace}", pool: {name: p, generation: 1, resourceSliceCount: 1}, devices: [{name: a}]}}
+  - {PATCH: "/apis/resource.k8s.io/v1/resourceslices/${namespace}", type: strategic, body: {spec: {devices: [{name: b, attributes: {index: {int: 0}}}]}}}
+  - {<<: *table, GET: "/apis/resource.k8s.io/v1/resourceslices?includeObject=None&fieldSelector=spec.driver=a.test,spec.nodeName=${namespace}"}
 binding:
   - {<<: *bind, status: 404, compare: [reason]}
   - {POST: v1/pods, body: {kind: Pod, metadata: {name: a}, spec: *held}, compare: []}

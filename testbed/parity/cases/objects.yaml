@@ -19,6 +19,7 @@ missing-object:
   - {GET: apps/v1/deployments/a, status: 404}
   - {DELETE: v1/configmaps/a, status: 404}
   - {PUT: v1/configmaps/a, body: {kind: ConfigMap, metadata: {name: a}}, status: 404}
+created-by-an-update: {PUT: coordination.k8s.io/v1/leases/a, body: {kind: Lease, metadata: {name: a}}, compare: []}
 generated-name: {<<: *create, set: {metadata: {generateName: a-}}}
 server-owned-metadata:
   <<: *create

@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo check test lint fmt docs bench bench-store perf release package box sim sim-cluster sim-long sim-planted sim-speed chaos chaos-store fuzz fuzz-guided leaks soak vm vm-replicated clients parity parity-docker console-test
+.PHONY: help demo check test lint fmt docs bench bench-store perf release package box sim sim-cluster sim-long sim-planted sim-speed chaos chaos-store clustered fuzz fuzz-guided leaks soak vm vm-replicated clients parity parity-docker console-test
 
 # Handed to demo, chaos, bench, check and test: make demo ARGS=--once, make test ARGS='-E "package(api)"'
 ARGS ?=
@@ -131,6 +131,11 @@ chaos: ## Check workloads, images, fencing and networks under random faults and 
 chaos-store: ## Check the store's consistency while real agents are killed, paused and partitioned: SECONDS=60 HOSTS=3 VOTERS=… SEED=… (needs root)
 	@$(SETUP_CLUSTER) demo
 	$(CHAOS) chaos-store --seconds $(SECONDS) --hosts $(HOSTS) $(if $(VOTERS),--voters $(VOTERS)) $(if $(SEED),--seed $(SEED))
+
+clustered: ## Run Patroni, Redis Sentinel and etcd under a writer through a kill, a partition and a drain (needs root and Debian 12; ARGS: etcd redis-sentinel patroni)
+	@$(SETUP_CLUSTER) clustered package
+	$(if $(and $(SKEIN_BIN),$(TESTBED_BIN)),,@ARCH= scripts/release.sh $(if $(SKEIN_BIN),,skein) $(if $(TESTBED_BIN),,testbed))
+	@$(ENV); exec testbed/clustered/run.sh $(ARGS)
 
 soak: ## Repeat all kinds of operations on three nodes, plot their resources, and check that none grows: HOURS=2 (needs root; PROFILE=dist tests the release binary)
 	@$(SETUP_CLUSTER) soak

@@ -67,6 +67,7 @@ stage chaos-overload 25 package "The same with slow CPUs, beside a client that f
     'make chaos PROFILE=dist MINUTES=20 SEED=$seed ARGS="--slow-cpu --greedy-client"'
 stage chaos-addresses 12 package "Nodes with two networks that lose their addresses" \
     'make chaos PROFILE=dist MINUTES=10 SEED=$seed ARGS="--second-interface --remove-address"'
+stage clustered 25 package "Patroni, Redis Sentinel and etcd through a kill, a partition and a drain" 'make clustered'
 stage soak 17 package "No resource without a retention period grows under steady churn" 'make soak PROFILE=dist HOURS=0.25'
 stage seeds 10 "" "New seeds of the Raft simulator" 'make sim SEEDS=1500 FROM=$seed'
 stage seeds-cluster 70 "" "New seeds of the cluster simulator, and its planted bugs in random runs" '

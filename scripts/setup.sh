@@ -25,7 +25,8 @@
 #   clients         third-party clients: kubectl, Python's and Rust's
 #   parity          what bench-api installs, and PyYAML
 #   parity-docker   Debian 13's Docker daemon, unpacked into .cache; a registry and PyYAML
-#   programs        Helm, k9s, Docker's clients, SeaweedFS, restic, Traefik, Prometheus, Patroni and kopf (needs micromamba)
+#   programs        Helm, k9s, kube-scheduler, Docker's clients, SeaweedFS, restic, Traefik, Prometheus, Patroni and kopf (needs micromamba)
+#   clustered       what the nodes need; Debian 12's Patroni, Redis and etcd, unpacked into .cache
 #   fuzz            cargo-fuzz
 #   docs            mdBook
 #

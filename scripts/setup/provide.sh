@@ -16,6 +16,20 @@ setting() {
     eval "$1"
 }
 
+# The files of an image: the examples' packages with all their dependencies.
+provide_clustered() {
+    local list=examples/clustered/packages.txt directory=.cache/clustered-packages plan packages
+    if cmp -s $list $directory/packages.txt; then return 0; fi
+
+    plan=$(xargs -a $list apt-get install --simulate --no-install-recommends -o Dir::State::status=/dev/null -o Dir::Cache::pkgcache= \
+        coreutils dash libc-bin) || fail "apt cannot resolve $list: use Debian 12, and run 'apt-get update'"
+    mapfile -t packages < <(awk '$1 == "Inst" { print $2 }' <<<"$plan")
+
+    rm -rf $directory
+    unpack_packages "$(dpkg --print-architecture)" $directory "${packages[@]}"
+    cp $list $directory
+}
+
 # Unpacked, so that this machine gets no broker.
 provide_rabbitmq() {
     [ ! -d .cache/rabbitmq/usr/lib/rabbitmq ] || return 0
@@ -41,7 +55,7 @@ for purpose in "$@"; do
         check | lint) require_linters ;;&
         lint | console) console_tools ;;&
         lint | parity* | programs) python_environment .cache/python testbed/parity/requirements.txt ;;&
-        bench-api | parity) conda_forge apiserver "kubernetes-server=$APISERVER" "etcd=$APISERVER_ETCD" ;;&
+        bench-api | parity | programs) conda_forge apiserver "kubernetes-server=$APISERVER" "etcd=$APISERVER_ETCD" ;;&
         bench-compose | console | programs | vm-replicated) conda_forge compose "docker-compose=$COMPOSE" "docker-cli=$DOCKER_CLI" ;;&
         test)
             [ -n "${build:-}" ] || continue
@@ -55,6 +69,7 @@ for purpose in "$@"; do
         docs) prebuilt_cargo_tool mdbook "$MDBOOK" --no-default-features --features search --debug || fail "mdBook could not be built" ;;
         parity-docker | bench-swarm) provide_dockerd ;;
         vm-replicated) provide_rabbitmq ;;
+        clustered) provide_clustered ;;
         clients) other_clients ;;
         programs) third_party_programs ;;
     esac

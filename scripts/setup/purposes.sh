@@ -4,7 +4,7 @@
 # The caller sets `purposes`, `build` and `install`.
 
 PURPOSES=(demo soak test check lint console bench bench-api bench-compose bench-swarm bench-volumes bench-backups bench-net package amd64 arm64 vm
-    vm-arm64 vm-replicated clients parity parity-docker programs fuzz docs)
+    vm-arm64 vm-replicated clients parity parity-docker programs clustered fuzz docs)
 OLDEST_NODE=18.18
 
 validate_purposes() {
@@ -153,6 +153,10 @@ needs_of_conda_forge() { need "micromamba, for programs from conda-forge" "" bui
 needs_of() {
     case $1 in
         demo) needs_of_nodes ;;
+        clustered)
+            needs_of_nodes
+            need "apt, to download Debian's packages" "" have apt-get
+            ;;
         soak)
             needs_of_nodes
             need_program skopeo # pushes

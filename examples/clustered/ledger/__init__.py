@@ -1,0 +1,1 @@
+"""Writes numbers to a clustered program, and checks that it keeps those that it acknowledged."""

@@ -79,7 +79,15 @@ fn bind_mounts_become_volumes_without_losing_a_write() {
     );
     sh(world, HOME, "cd /srv/shop/data; touch count keys/a; chown -R 70:71 .; chmod 750 .; chmod 600 keys/a");
     sh(world, HOME, "cd /srv/shop/data; ln -s ../.env link; head -c 12000000 /dev/urandom > large");
+
+    // This leaves a revision with other directories.
+    sh(world, HOME, "mkdir -p /srv/earlier/data/keys; touch /srv/earlier/state.json /srv/earlier/data/count");
+    sh(world, HOME, &deploy_command(world, HOME, "/srv/earlier", &project("/srv/earlier"), "--wait shop"));
     sh(world, HOME, &deploy_command(world, HOME, FOLDER, &project(FOLDER), "--wait shop"));
+    world.until("the earlier pods are gone", || {
+        !json!(world.get_list(0, "pods")).to_string().contains("/srv/earlier")
+    });
+    sh(world, HOME, ": > /srv/seen/count");
 
     refusals_change_nothing(world);
     interrupted_copy_is_resumed(world);
@@ -165,10 +173,11 @@ fn later_deploys_keep_the_volumes(world: &World) {
     assert!(!output.contains("configured") && !output.contains("has changed"), "{output}");
     assert_eq!(listing(world, FOLDER), before);
 
-    assert!(
-        !json!(world.get_list(0, "replicasets")).to_string().contains("/srv/shop/"),
-        "no revision has a directory"
-    );
+    let revisions = json!(world.get_list(0, "replicasets")).to_string();
+    for folder in ["/srv/shop/", "/srv/earlier/"] {
+        assert!(!revisions.contains(folder), "a revision still mounts a directory in {folder}");
+    }
+
     let patch = json!({"spec": {"template": {"spec": {"volumes": [{"name": "old", "hostPath": {"path": "/srv/shop/data"}}]}}}});
     expect_exit(world, 0, &format!("skein patch deployment shop-db -p '{patch}'"), 1, "is outdated");
 

@@ -2,6 +2,7 @@
 //!
 //! Each step leaves the services on either the directory or the complete volume, so a deploy can be interrupted and repeated.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use std::time::Duration;
 use api::bind::origin::{self, Origin};
 use api::kinds::Kind;
 use api::skein_v1::{ConversionRequest, DirectoryContent, DirectorySurvey, DirectorySurveyRequest, Endpoint};
-use api::typed::{ControllerRevision, Node, PersistentVolumeClaim, Pod, ReplicaSet};
+use api::typed::{self, ControllerRevision, Node, PersistentVolumeClaim, Pod, ReplicaSet};
 use api::{Object, pod_security, replication};
 use clap::Args;
 use docker_compat::stack::directories::{self, Plan, Request, Setting, Volume};
@@ -370,7 +371,8 @@ impl<'a> Directories<'a> {
     }
 
     /// Makes sure that nothing of the stack mounts the directory itself, or could be rolled back to doing so.
-    async fn retire_bind_mounts(&self, origin: &Origin, timeout: Duration) -> Result<(), CommandError> {
+    async fn retire_bind_mounts(&self, volume: &Volume, timeout: Duration) -> Result<(), CommandError> {
+        let origin = &volume.origin;
         for kind in WORKLOAD_KINDS {
             if let Some(workload) = self.direct_users(kind, origin).await?.first() {
                 return Err(CommandError::Failed(format!(
@@ -393,6 +395,15 @@ impl<'a> Directories<'a> {
             }
         }
 
+        // A deploy from another folder has left revisions with that folder's directory in the volume's place.
+        let workloads = self.deployed.list_owned(&WORKLOAD_KINDS).await?;
+        for revision in self.deployed.list_owned(&[ReplicaSet::KIND, ControllerRevision::KIND]).await? {
+            let owner = workloads.iter().find(|workload| revision.controller_uid() == Some(workload.uid()));
+            if owner.is_some_and(|owner| has_directory_in_place_of(volume.claim.name(), owner, &revision)) {
+                self.deployed.delete(&revision).await?;
+            }
+        }
+
         Ok(())
     }
 
@@ -404,7 +415,7 @@ impl<'a> Directories<'a> {
     ) -> Result<(), CommandError> {
         let DeployedStack { client, namespace, .. } = self.deployed;
         let name = volume.claim.name();
-        self.retire_bind_mounts(&volume.origin, timeout).await?;
+        self.retire_bind_mounts(volume, timeout).await?;
 
         let failed = |error: CommandError| {
             CommandError::Failed(format!(
@@ -432,6 +443,30 @@ impl<'a> Directories<'a> {
         );
         moves::follow(client, &record).await.map_err(failed)
     }
+}
+
+/// Whether a revision has a bind mount at a path where its workload now mounts the claim.
+fn has_directory_in_place_of(claim: &str, workload: &Object, revision: &Object) -> bool {
+    let claim_targets =
+        mount_targets(workload, |volume| volume.persistent_volume_claim().claim_name() == claim);
+    let directory_targets = mount_targets(revision, |volume| volume.host_path().exists());
+
+    !claim_targets.is_disjoint(&directory_targets)
+}
+
+/// Each with the name of its container.
+fn mount_targets(object: &Object, is_wanted: impl Fn(&typed::Volume<'_>) -> bool) -> BTreeSet<(&str, &str)> {
+    let mut targets = BTreeSet::new();
+    let template = Kind::by_name(object.kind()).and_then(|kind| pod_security::template(kind, object));
+    let Some(spec) = template.map(|template| template.spec()) else { return targets };
+
+    let names: BTreeSet<&str> = spec.volumes().filter(is_wanted).map(|volume| volume.name()).collect();
+    for container in spec.containers() {
+        let mounts = container.volume_mounts().filter(|mount| names.contains(mount.name()));
+        targets.extend(mounts.map(|mount| (container.name(), mount.mount_path())));
+    }
+
+    targets
 }
 
 async fn wait_until<F>(goal: &str, timeout: Duration, is_reached: impl Fn() -> F) -> Result<(), CommandError>

@@ -421,7 +421,7 @@ maintain_volume_move() {
 
 # Through a hard link, the plugin cannot find the agent's own socket, and uploads the context as it does for other users.
 maintain_plugin_build() {
-    local plugin=$directory/cli-plugins/docker-buildx
+    local plugin=$directory/skein-plugins/docker-buildx
     export DOCKER_CONFIG=$directory DOCKER_HOST=unix:///run/skein/$name/docker.sock
 
     mkdir "/run/skein/$name" "$directory/context"

@@ -3,6 +3,7 @@
 use std::hash::{Hash, Hasher};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use http_client::Trust;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -72,7 +73,19 @@ impl BackendTls {
         config.dangerous().set_certificate_verifier(Arc::new(verifier));
         config.alpn_protocols = vec![Vec::from(if is_http2 { "h2" } else { "http/1.1" })];
 
-        TlsConnector::from(Arc::new(config)).connect(self.0.server_name.clone(), stream).await
+        let outcome = TlsConnector::from(Arc::new(config)).connect(self.0.server_name.clone(), stream).await;
+        outcome.inspect_err(|error| self.log_failure(error))
+    }
+
+    /// Logs at most one warning per minute. Clients get only 502.
+    fn log_failure(&self, error: &io::Error) {
+        static LAST_MINUTE: AtomicI64 = AtomicI64::new(0);
+
+        let minute = clock::wall().as_second() / 60;
+        if LAST_MINUTE.swap(minute, Relaxed) != minute {
+            let hostname = self.0.server_name.to_str();
+            tracing::warn!(%hostname, %error, "a backend does not meet its BackendTLSPolicy");
+        }
     }
 }
 

@@ -26,6 +26,8 @@ pub struct Gateways {
     cursor: Cursor,
     version: Option<Version>,
     plans: BTreeMap<Key, Arc<GatewayPlan>>,
+    /// The Gateways that have lost their plan, and would keep its status. Only that shows that a missing class was skein's.
+    abandoned: BTreeSet<Key>,
     /// The served listeners, each with its Gateway and its index there. Conflicted ones are included, because their
     /// status reports on their certificates.
     listeners: BTreeMap<Key, (Arc<GatewayPlan>, usize)>,
@@ -98,6 +100,7 @@ impl Gateways {
             cursor: Cursor::default(),
             version: None,
             plans: BTreeMap::new(),
+            abandoned: BTreeSet::new(),
             listeners: BTreeMap::new(),
             routes: BTreeMap::new(),
             policies: BTreeMap::new(),
@@ -247,6 +250,9 @@ impl Gateways {
 
             self.plans.insert(key, unchanged_plan.unwrap_or_else(|| plan.into()));
         }
+
+        self.abandoned.extend(old_plans.keys().cloned());
+        self.abandoned.retain(|key| self.specs.get(key).is_some() && !self.plans.contains_key(key));
 
         changed_keys.extend(old_plans.into_keys());
         self.outdate_shared_statuses();

@@ -86,6 +86,14 @@ impl Objects {
         admission.validate(view, old, new).await.map(|()| plan)
     }
 
+    /// Decides whether the caller may delete this object. The agent's own deletions have no caller.
+    pub(super) fn guard_deletion(&self, kind: &Kind, object: &Object) -> Result<(), ApiError> {
+        match &self.caller {
+            Some(caller) if !caller.user.is_admin() => gateways::check_deletion(caller, kind, object),
+            _ => Ok(()),
+        }
+    }
+
     /// Decides whether the caller may make this write, and adds what the decision rests on to its transaction. The
     /// agent's own writes have no caller.
     async fn guard(

@@ -78,7 +78,7 @@ pub fn warnings(service: &Object, _namespace: &str, view: &View) -> Vec<String> 
 
     if let Some(gateway) = service.annotation(SERVICE_OF) {
         warnings.push(format!(
-            "skein reverts changes to this Service's type, ports and address: edit Gateway {gateway} instead"
+            "skein keeps changes to this Service's source ranges. For its ports and address, edit Gateway {gateway}"
         ));
     }
 

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 
 use api::balancer::request::{self, Request};
 use api::balancer::{self, Range};
+use api::gateway;
 use api::typed::{AddressPool, Node};
 use api::{Object, api_address};
 
@@ -150,7 +151,9 @@ impl<'a> Addresses<'a> {
 
         let mut others = self.owners.get(&address)?.iter().filter(|owner| owner.uid() != service.uid());
         others.find_map(|owner| {
-            let why = if self.reads_annotations && owner.kind() != Node::KIND.kind {
+            // A Gateway's Service always has port 80, and is not the user's to annotate.
+            let is_of_gateway = gateway::address::is_service(service) || gateway::address::is_service(owner);
+            let why = if self.reads_annotations && owner.kind() != Node::KIND.kind && !is_of_gateway {
                 request::sharing_conflict(service, owner, self.pool_of(address))?
             } else {
                 "choose another address".into()

@@ -4,7 +4,7 @@
 //! The proxy's events outlast their faults, so they count only for what cannot be checked here.
 
 use api::Object;
-use api::gateway::{Resource, Route};
+use api::gateway::{Gateway, ParentReference, Resource, Route};
 use api::ingress::loans::LEND_PATHS;
 use api::skein_v1::Health;
 use api::typed::{Event, Ingress};
@@ -138,12 +138,27 @@ impl Login<'_> {
         let objects = self.reader.list(Resource::HttpRoute.kind(), namespace).unwrap_or_default();
         let mut routes = objects.iter().filter_map(|object| Route::of(Resource::HttpRoute, object));
         let has_route = routes.any(|route| {
-            route.hostnames.is_empty() || route.hostnames.iter().any(|hostname| hostname.matches(self.host))
+            let has_host = route.hostnames.is_empty()
+                || route.hostnames.iter().any(|hostname| hostname.matches(self.host));
+            has_host && !self.has_only_own_addresses(&route)
         });
 
         has_route
             || lending::has_hidden_borrower(self.reader, namespace, self.host)
             || recent_events(self.reader, self.ingress).iter().any(|event| event.reason == "SharedHost")
+    }
+
+    /// Whether all of a route's Gateways are known to stay off the address of Ingresses.
+    fn has_only_own_addresses(&self, route: &Route) -> bool {
+        let has_own_address = |parent: &ParentReference| {
+            let object = self.reader.get(Resource::Gateway.kind(), parent.namespace(route), &parent.name);
+            object
+                .ok()
+                .and_then(|object| Gateway::of(&object))
+                .is_some_and(|gateway| gateway.asks_for_address())
+        };
+
+        !route.parents.is_empty() && route.parents.iter().all(has_own_address)
     }
 
     /// The proxy's newest complaint about the `auth-url` that has one of these phrases. Events have only text.

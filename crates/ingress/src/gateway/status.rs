@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::Object;
-use api::gateway::{CLASS, CONTROLLER, Class, GROUP, Identity, Resource};
+use api::gateway::{CONTROLLER, Class, GROUP, Identity, Resource};
 use serde_json::{Value, json};
 
 use super::listeners::check_class;
@@ -74,10 +74,10 @@ impl Status {
         Status::new(&class.identity, fields)
     }
 
-    /// For a Gateway that names skein's default class while that does not exist.
-    pub fn of_gateway_without_class(identity: &Identity) -> Status {
+    /// For a Gateway that names a class of skein's while that does not exist.
+    pub fn of_gateway_without_class(identity: &Identity, class: &str) -> Status {
         let problem = Reason::Pending.because(format!(
-            "GatewayClass {CLASS} not found: create it with 'controllerName: {CONTROLLER}'"
+            "GatewayClass {class} not found: create it with 'controllerName: {CONTROLLER}'"
         ));
         let conditions = ["Accepted", "Programmed"]
             .map(|name| Conditions(identity.generation).unless(name, Some(&problem)));

@@ -166,6 +166,10 @@ fn address_needs_the_rights_to_both_kinds(world: &World) {
         );
         until_output(world, 0, &request, refusal);
     }
+
+    let deletion = "curl -sS --unix-socket /run/skein/agent.sock -X DELETE -H 'Impersonate-User: services' \
+                    http://skein/api/v1/namespaces/default/services/gateway-public";
+    assert!(sh(world, 0, deletion).contains("permission to update gateways"));
 }
 
 fn third_node_gets_its_proxy(world: &World, port_user: &Process) {
@@ -248,6 +252,7 @@ fn filters_and_policy_apply(world: &World) {
 
     sh(world, 0, "skein delete configmap ca && skein create configmap ca --from-file ca.crt=/srv/other.crt");
     until_response(world, PUBLIC, "secure.test", "502 Bad Gateway");
+    assert!((0..3).any(|index| world.agent_log(index).contains("does not meet its BackendTLSPolicy")));
 }
 
 fn holder(world: &World) -> usize {
@@ -304,4 +309,19 @@ fn released_address_goes_to_a_gateway_whose_class_asks(world: &World) {
     world.until("nothing of it is left", || {
         !sh(world, 0, "skein get services,endpointslices").contains("gateway-public")
     });
+
+    let class = json!({
+        "apiVersion": "gateway.networking.k8s.io/v1", "kind": "GatewayClass", "metadata": {"name": "other"},
+        "spec": {"controllerName": "skein.dev/gateway"},
+    });
+    world.apply(0, &class);
+    sh(world, 0, r#"skein patch gateway internal --type merge -p '{"spec": {"gatewayClassName": "other"}}'"#);
+    until_response(world, SHARED, "a.test", "internal\n");
+    world.until("the leader has planned it", || {
+        let gateway = world.get(0, "gateway", "internal");
+        gateway["status"]["conditions"][0]["observedGeneration"] == gateway["metadata"]["generation"]
+    });
+
+    sh(world, 0, "skein delete gatewayclass other");
+    until_output(world, 0, "skein get gateway internal -o json", "GatewayClass other not found");
 }

@@ -138,9 +138,10 @@ impl Gateways {
         }
 
         let gateway = self.specs.get(key)?;
-        let class = surroundings.view.get(keys::object(Resource::Class.kind(), "", CLASS).as_bytes());
-        let lacks_class = gateway.gateway_class_name == CLASS && class.is_none();
-        lacks_class.then(|| Status::of_gateway_without_class(&gateway.identity))
+        let name = &gateway.gateway_class_name;
+        let class = surroundings.view.get(keys::object(Resource::Class.kind(), "", name).as_bytes());
+        let is_ours = name == CLASS || self.abandoned.contains(key);
+        (is_ours && class.is_none()).then(|| Status::of_gateway_without_class(&gateway.identity, name))
     }
 
     fn gateway_status(

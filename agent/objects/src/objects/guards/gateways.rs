@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use agent_cluster::store::TransactionBuilder;
-use api::Kind;
 use api::errors::ApiError;
 use api::gateway::address::{self, OWN_ADDRESS};
 use api::gateway::{Gateway, Resource, Route};
 use api::typed::Service;
+use api::{Kind, Object};
 use control::features;
 use control::ingress_hosts::{GatewayObjects, Host, LOCK, RequestedHosts};
 
@@ -16,6 +16,9 @@ use super::WriteAttempt;
 use super::ingresses::check_new_hosts;
 use crate::access::{Attributes, Caller};
 use crate::objects::gateway::changes_spec;
+
+const NEEDS_GATEWAY_RIGHTS: &str =
+    "it holds the address of a Gateway, so it needs the permission to update gateways";
 
 pub(super) fn check(
     caller: &Caller,
@@ -52,9 +55,21 @@ fn may_update(caller: &Caller, kind: &Kind, namespace: &str) -> bool {
 fn check_service(caller: &Caller, write: WriteAttempt<'_>) -> Result<(), ApiError> {
     let is_of_gateway = address::is_service(write.new) || write.old.is_some_and(address::is_service);
     if is_of_gateway && !may_update(caller, Resource::Gateway.kind(), write.new.namespace()) {
-        return Err(write.denied(
-            "it holds the address of a Gateway, so it needs the permission to update gateways".into(),
-        ));
+        return Err(write.denied(NEEDS_GATEWAY_RIGHTS.into()));
+    }
+
+    Ok(())
+}
+
+/// The leader would create the Service again, without its source ranges.
+pub(super) fn check_deletion(caller: &Caller, kind: &Kind, object: &Object) -> Result<(), ApiError> {
+    let is_of_gateway = kind == Service::KIND && address::is_service(object);
+    if is_of_gateway && !may_update(caller, Resource::Gateway.kind(), object.namespace()) {
+        return Err(ApiError::Denied {
+            resource: kind.resource(),
+            name: object.name().into(),
+            why: NEEDS_GATEWAY_RIGHTS.into(),
+        });
     }
 
     Ok(())

@@ -34,8 +34,12 @@ pub fn cause(reader: &Reader<'_>, pod: &Object) -> Option<Cause> {
     let error = verdict.filter(|entry| entry.reason() == "SchedulerError");
     let detail = error.map_or_else(String::new, |entry| format!(": {}", entry.message()));
     let message = format!("The scheduler {name} has not assigned the pod to a node{detail}");
-    let remedy = "Check that a scheduler of that name runs, and look in its log for missing permissions. To use \
-                  skein's own, create the pod without a schedulerName";
+    let remedy = if Pod::of(pod).spec().resource_claims().is_empty() {
+        "Check that a scheduler of that name runs, and look in its log for missing permissions. To use skein's own, \
+         create the pod without a schedulerName"
+    } else {
+        "Remove the pod's resourceClaims: the scheduler waits for them, and skein creates none from a template"
+    };
 
     Some(Cause::failing("SchedulerNotWorking", &message).remedy(remedy))
 }

@@ -155,7 +155,12 @@ impl<'a> Registration<'a> {
     }
 
     fn explain(self, error: Error) -> Failure {
-        if matches!(error, Error::Api(_)) && self.issuer.external_account_binding().exists() {
+        if matches!(error, Error::Json(_)) {
+            format!("{} is not an ACME directory ({error}): check the issuer's server", self.issuer.server())
+                .into()
+        } else if is_problem(&error, "invalidContact") || is_problem(&error, "unsupportedContact") {
+            format!("the CA refused the registration: {error}; correct the issuer's email").into()
+        } else if matches!(error, Error::Api(_)) && self.issuer.external_account_binding().exists() {
             format!(
                 "the CA refused the registration: {error}; check keyID and the key of externalAccountBinding"
             )

@@ -146,7 +146,9 @@ fn cells(parent: &Value, name: &str, field: &Value, depth: usize) -> Vec<String>
 
 pub(super) fn summary(description: &str) -> String {
     let text = description.split_whitespace().collect::<Vec<_>>().join(" ");
-    let sentence = text.split_inclusive(". ").next().unwrap_or_default().trim_end();
+    let mut ends = text.match_indices(". ").map(|(at, _)| &text[..=at]);
+    let sentence = ends.find(|start| !start.ends_with("e.g.") && !start.ends_with("i.e.")).unwrap_or(&text);
+
     match sentence.char_indices().nth(MAX_SUMMARY_CHARACTERS) {
         Some((end, _)) => format!("{}…", &sentence[..end]),
         None => sentence.into(),

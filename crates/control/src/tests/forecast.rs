@@ -168,7 +168,6 @@ fn eviction_pause_prevents_recovery() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "a measurement")]
 fn forecast_does_not_reload_state_for_each_node() {
     let names: Vec<String> = (0..100).map(|number| format!("node-{number}")).collect();
     let mut fixture = Fixture::new(&names.iter().map(String::as_str).collect::<Vec<_>>());
@@ -188,19 +187,20 @@ fn forecast_does_not_reload_state_for_each_node() {
         }
     }
 
-    let started_at = std::time::Instant::now();
-    let mut predictor = forecaster(&fixture);
-    let load_time = started_at.elapsed();
+    // Allocations measure the work, whatever else the machine is doing.
+    let mut predictor = None;
+    let loading = allocation_counter::measure(|| predictor = Some(forecaster(&fixture))).count_total;
+    let mut predictor = predictor.unwrap();
 
-    for name in &names[..10] {
-        let forecast = predictor.predict(partial_forecast(name, true));
-        assert_eq!((forecast.pods, summary(&forecast), forecast.risks.len()), (50, vec![], 0));
-    }
+    let predicting = allocation_counter::measure(|| {
+        for name in &names[..10] {
+            let forecast = predictor.predict(partial_forecast(name, true));
+            assert_eq!((forecast.pods, summary(&forecast), forecast.risks.len()), (50, vec![], 0));
+        }
+    });
 
-    println!("loaded in {load_time:?}, ten nodes checked after {:?}", started_at.elapsed());
-
-    // The limit is relative to the load time, so that the machine's speed does not matter.
-    assert!(started_at.elapsed() < 6 * load_time, "a node must cost less than half of loading the state");
+    let per_node = predicting.count_total / 10;
+    assert!(per_node < loading / 2, "a node takes {per_node} allocations, and loading the state {loading}");
 }
 
 #[test]

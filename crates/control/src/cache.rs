@@ -148,6 +148,8 @@ pub struct Cache {
     priorities: BTreeMap<Option<i64>, i64>,
     /// The controllers whose pod creation is delayed, with the priority of those pods.
     awaited_priorities: BTreeMap<ObjectKey, i64>,
+    /// Changes arrive without a time, so these wait for [`Cache::date_readiness`].
+    newly_ready_pods: Vec<ObjectKey>,
 }
 
 impl Cache {
@@ -161,6 +163,12 @@ impl Cache {
 
         if let Some(pod) = &mut cached.pod {
             self.share_fields(pod, previous.as_ref());
+
+            if let Some(previous) = previous.as_ref().and_then(|previous| previous.pod.as_ref())
+                && pod.continue_history(previous)
+            {
+                self.newly_ready_pods.push(key.clone());
+            }
         }
 
         match &previous {
@@ -196,6 +204,15 @@ impl Cache {
         }
 
         Some(cached)
+    }
+
+    /// Records the time for the pods that have become ready since the last call.
+    pub fn date_readiness(&mut self, now_ms: u64) {
+        for key in std::mem::take(&mut self.newly_ready_pods) {
+            if let Some(pod) = self.objects.get_mut(&key).and_then(|cached| cached.pod.as_mut()) {
+                pod.history.seen_ready_at_ms = Some(now_ms);
+            }
+        }
     }
 
     /// Replaces a pod's shared fields by equal ones of its previous version or of a sibling.

@@ -13,11 +13,12 @@ use api::validate::workload::share;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
+use super::availability::{Guard, Probation};
 use super::cache::{Cached, PodRef};
 use super::explanation::DeletionCause;
 use super::key::ObjectKey;
 use super::pod::PodInfo;
-use super::replica_set::{MIN_READY_SECONDS, set_replica_failure, template_rejection};
+use super::replica_set::{set_replica_failure, template_rejection};
 use super::revisions::{self, History};
 use super::scheduler::{NodeInfo, pinned_node};
 use super::step::{Context, Step};
@@ -307,28 +308,26 @@ impl<'a> Reconciler<'a> {
         pod.is_active() && pod.is_ready() && !nodes::is_lost(self.cx.cache, &pod.node)
     }
 
-    /// The effective `minReadySeconds`, which has a lower bound for new pods during an update.
-    fn min_ready_seconds(&self, pod: &PodRef<'_>) -> i64 {
+    /// When a ready pod becomes available. `None` if it already is.
+    fn pending_until(&self, pod: &PodRef<'_>) -> Option<Timestamp> {
         let is_updating =
             self.has_current_revision(pod) && self.pods().any(|pod| !self.has_current_revision(pod));
-        let floor = if is_updating { MIN_READY_SECONDS } else { 0 };
-        DaemonSet::of(self.daemon_set.object()).spec().min_ready_seconds().max(floor)
-    }
+        let probation = Probation {
+            min_ready_seconds: DaemonSet::of(self.daemon_set.object()).spec().min_ready_seconds(),
+            guard: if is_updating { Guard::AllPods } else { Guard::Off },
+        };
 
-    fn available_from(&self, pod: &PodRef<'_>) -> Option<Timestamp> {
-        let seconds = self.min_ready_seconds(pod);
-        pod.2.available_from(seconds, self.cx.now.wall).filter(|_| self.is_ready(pod))
+        probation.pending_until(pod.1, pod.2, self.cx.now)
     }
 
     fn is_available(&self, pod: &PodRef<'_>) -> bool {
-        let is_immediate = self.min_ready_seconds(pod) == 0;
-        self.available_from(pod).is_some_and(|at| is_immediate || at <= self.cx.now.wall)
+        self.is_ready(pod) && self.pending_until(pod).is_none()
     }
 
     /// Writes the status from the existing pods. This step's own changes are counted by the next reconciliation.
     fn write_status(&self, object: &mut Object, step: &mut Step) {
-        let unavailable = self.pods().filter(|pod| !self.is_available(pod));
-        for at in unavailable.filter_map(|pod| self.available_from(pod)) {
+        let ready_pods = self.pods().filter(|pod| self.is_ready(pod));
+        for at in ready_pods.filter_map(|pod| self.pending_until(pod)) {
             step.wake_at(at);
         }
 

@@ -12,9 +12,10 @@ use api::stacks::FIRST_HOSTNAME;
 use api::typed::{Deployment, DeploymentSpec, Edit, PodTemplateSpec, ReplicaSet, ReplicaSetSpec, Workload};
 use serde_json::{Value, json};
 
+use super::availability::{Guard, Probation};
 use super::cache::Cached;
 use super::key::ObjectKey;
-use super::replica_set::{MIN_READY_SECONDS, PodCounts, count_pods};
+use super::replica_set::{PodCounts, count_pods};
 use super::step::{Context, Step};
 use super::{queue, removal, template};
 pub use rolling::Bounds;
@@ -66,8 +67,8 @@ struct Rollout<'a> {
     /// The index of the set with the current template.
     current: Option<usize>,
     has_created_set: bool,
-    /// The minimum seconds that new pods must be ready during an update.
-    min_ready_floor: i64,
+    /// Two or more sets have replicas.
+    is_updating: bool,
 }
 
 /// Reconciles a Deployment's ReplicaSets and status with its spec.
@@ -89,6 +90,8 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
 
 impl<'a> Rollout<'a> {
     fn read(cx: &'a Context<'a>, cached: &'a Cached) -> Rollout<'a> {
+        let sets = || cx.cache.controlled(cached.uid(), ReplicaSet::KIND);
+        let active_sets = sets().filter(|(_, set)| Workload::of(set.object()).spec().replicas() > 0);
         let mut rollout = Rollout {
             cx,
             cached,
@@ -96,14 +99,8 @@ impl<'a> Rollout<'a> {
             sets: Vec::new(),
             current: None,
             has_created_set: false,
-            min_ready_floor: 0,
+            is_updating: active_sets.count() > 1,
         };
-
-        let sets = || cx.cache.controlled(cached.uid(), ReplicaSet::KIND);
-        // Two or more sets with replicas mean that an update is in progress.
-        if sets().filter(|(_, set)| Workload::of(set.object()).spec().replicas() > 0).nth(1).is_some() {
-            rollout.min_ready_floor = MIN_READY_SECONDS;
-        }
 
         for (key, set) in sets() {
             rollout.sets.push(rollout.read_set(key, set, set.object().clone()));
@@ -124,13 +121,14 @@ impl<'a> Rollout<'a> {
     fn read_set(&self, key: &ObjectKey, set: &Cached, object: Object) -> Set {
         let is_new = has_template_of(&object, &self.object);
         // An old set keeps its own value, so that raising the Deployment's does not make serving pods unavailable.
-        let seconds = if is_new {
-            self.spec().min_ready_seconds().unwrap_or(0).max(self.min_ready_floor)
+        let probation = if is_new {
+            let guard = if self.is_updating { Guard::of_revision(self.cx, set.uid()) } else { Guard::Off };
+            Probation { min_ready_seconds: self.spec().min_ready_seconds().unwrap_or(0), guard }
         } else {
-            ReplicaSet::of(&object).spec().min_ready_seconds()
+            Probation::unguarded(ReplicaSet::of(&object).spec().min_ready_seconds())
         };
 
-        let pod_counts = count_pods(self.cx, set.uid(), seconds);
+        let pod_counts = count_pods(self.cx, set.uid(), probation);
         Set {
             key: key.clone(),
             stored_object: Some(set.object().clone()),

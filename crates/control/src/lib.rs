@@ -14,6 +14,7 @@
 pub mod admission;
 pub mod api_service;
 pub mod autoscaler;
+mod availability;
 mod balancers;
 mod cache;
 mod conditions;
@@ -232,6 +233,7 @@ impl Control {
     /// in flight.
     pub fn plan(&mut self, view: &View, now: Now, eviction_paused: bool) -> Vec<Batch> {
         self.reload_completed(view);
+        self.cache.date_readiness(now.millis);
         self.releases.prune(&self.pending_writes);
         self.work_queue.check_completed(now.millis, &self.pending_writes);
         self.set_eviction_paused(eviction_paused);

@@ -16,12 +16,12 @@ use api::typed::{
     Container, ContainerStatus, PersistentVolumeClaim, Pod, PodPhase, PodSpec, Protocol, RestartPolicy,
     Toleration,
 };
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use super::conditions;
 use super::key::{ObjectKey, Uid};
 use super::volumes::directory::claim_name;
-use super::{conditions, wrong_clock};
 pub use shared::SharedFields;
 
 /// The annotation of a pod that rebalancing has created. Its value is the UID of the pod that it is to replace.
@@ -60,6 +60,22 @@ pub struct Requests {
 /// A host port: protocol and number.
 pub type HostPort = (String, u16);
 
+/// What one leader has seen of a pod's readiness.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct History {
+    /// When it last became ready, in monotonic milliseconds. `None` if it was ready before this leader.
+    pub seen_ready_at_ms: Option<u64>,
+    has_turned_unready: bool,
+    /// Of all its containers.
+    restarts: i64,
+}
+
+impl History {
+    pub fn is_unstable(&self) -> bool {
+        self.has_turned_unready || self.restarts > 0
+    }
+}
+
 /// The parsed fields of a pod.
 #[derive(Debug, Clone)]
 pub struct PodInfo {
@@ -75,6 +91,7 @@ pub struct PodInfo {
     pub deleting: bool,
     /// Since when its Ready condition is True.
     pub ready_since: Option<Timestamp>,
+    pub history: History,
     pub controller: Option<Uid>,
     pub requests: Requests,
     pub host_ports: Vec<HostPort>,
@@ -131,6 +148,7 @@ impl PodInfo {
         };
 
         let cdi_devices = Process::of(pod).unwrap_or_default().cdi_devices;
+        let restarts = container_statuses(pod).map(|status| status.restart_count()).sum();
         let mut info = PodInfo {
             name: pod.name().into(),
             uid: Uid::new(pod.uid()),
@@ -140,6 +158,7 @@ impl PodInfo {
             phase,
             deleting: pod.is_deleting(),
             ready_since: ready_since(pod),
+            history: History { restarts, ..History::default() },
             controller: pod.controller_uid().map(Uid::new),
             requests: requests(pod),
             host_ports: host_ports(spec),
@@ -202,13 +221,21 @@ impl PodInfo {
         self.ready_since.is_some() && !self.is_terminated()
     }
 
-    /// When it counts as available, if it stays ready.
-    pub fn available_from(&self, min_ready_seconds: i64, now: Timestamp) -> Option<Timestamp> {
-        let since = self.ready_since.filter(|_| !self.is_terminated())?;
-        if wrong_clock::is_in_future(since, now) {
-            return Some(now);
+    /// Continues the history of the previous version of this pod. Returns whether it has become ready since.
+    pub fn continue_history(&mut self, previous: &PodInfo) -> bool {
+        if previous.uid != self.uid {
+            return false;
         }
-        since.checked_add(SignedDuration::from_secs(min_ready_seconds)).ok()
+
+        // A quick restart can leave the condition's time as it was.
+        if previous.ready_since == self.ready_since && previous.history.restarts == self.history.restarts {
+            self.history = previous.history;
+            return false;
+        }
+
+        self.history.has_turned_unready =
+            previous.history.has_turned_unready || previous.ready_since.is_some();
+        self.is_ready()
     }
 }
 

@@ -14,6 +14,7 @@ use api::typed::ConditionStatus::True;
 use api::typed::{Deployment, PodPhase, ReplicaSet, Workload};
 use jiff::Timestamp;
 
+use super::availability::Probation;
 use super::cache::{Cached, PodRef};
 use super::conditions::{self, Condition, REPLICA_FAILURE};
 use super::deployment::has_template_of;
@@ -31,10 +32,6 @@ use slots::Slots;
 /// as these are scheduled. Tests use a lower limit.
 pub const MAX_UNSCHEDULED: i64 = if cfg!(test) { 500 } else { 5_000 };
 
-/// The minimum seconds that a new pod must be ready before an update deletes an old one. A pod that crashes at once can briefly
-/// appear ready.
-pub const MIN_READY_SECONDS: i64 = 2;
-
 /// The pod counts of an owner.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct PodCounts {
@@ -49,7 +46,7 @@ pub struct PodCounts {
 }
 
 /// Counts an owner's pods. Pods on lost nodes are not ready, regardless of their status.
-pub fn count_pods(cx: &Context<'_>, uid: &str, min_ready_seconds: i64) -> PodCounts {
+pub fn count_pods(cx: &Context<'_>, uid: &str, probation: Probation) -> PodCounts {
     let mut counts = PodCounts::default();
     for (node, count) in cx.cache.counts(uid) {
         counts.active += count.active;
@@ -59,26 +56,29 @@ pub fn count_pods(cx: &Context<'_>, uid: &str, min_ready_seconds: i64) -> PodCou
         }
     }
 
-    if min_ready_seconds == 0 {
+    if probation.is_immediate() {
         counts.available = counts.ready;
         return counts;
     }
 
-    for (_, _, pod) in cx.cache.pods_of(uid).filter(|(_, _, pod)| is_serving(cx, pod)) {
-        match pod.available_from(min_ready_seconds, cx.now.wall) {
-            Some(at) if at > cx.now.wall => {
+    for (_, cached, pod) in cx.cache.pods_of(uid).filter(|(_, _, pod)| is_serving(cx, pod)) {
+        match probation.pending_until(cached, pod, cx.now) {
+            Some(at) => {
                 counts.next_available_at = Some(counts.next_available_at.map_or(at, |next| next.min(at)))
             }
-            _ => counts.available += 1,
+            None => counts.available += 1,
         }
     }
 
     counts
 }
 
-fn is_available(cx: &Context<'_>, pod: &PodInfo, min_ready_seconds: i64) -> bool {
-    min_ready_seconds == 0
-        || pod.available_from(min_ready_seconds, cx.now.wall).is_some_and(|at| at <= cx.now.wall)
+fn probation(set: &Cached) -> Probation {
+    Probation::unguarded(ReplicaSet::of(set.object()).spec().min_ready_seconds())
+}
+
+fn is_available(cx: &Context<'_>, cached: &Cached, pod: &PodInfo, probation: Probation) -> bool {
+    probation.is_immediate() || (pod.is_ready() && probation.pending_until(cached, pod, cx.now).is_none())
 }
 
 /// How many more unscheduled pods this owner may have.
@@ -361,7 +361,7 @@ fn deletion_rank(
         is_scheduled: !pod.node.is_empty(),
         is_running: pod.phase == PodPhase::Running,
         is_ready: pod.is_ready() && !nodes::is_lost(cx.cache, &pod.node),
-        is_available: is_available(cx, pod, ReplicaSet::of(set.object()).spec().min_ready_seconds()),
+        is_available: is_available(cx, cached, pod, probation(set)),
         has_ready_successor: Reverse(slots.is_some_and(|slots| slots.has_ready_successor(cached))),
         deletion_cost: deletion_cost(cached),
         replicas_on_node: Reverse(per_node.get(pod.node.as_str()).copied().unwrap_or(0)),
@@ -379,12 +379,12 @@ pub fn deletion_cost(pod: &Cached) -> i64 {
 
 /// The pod counts once the step has been applied.
 fn counts_after(cx: &Context<'_>, set: &Cached, step: &Step, created_count: i64) -> PodCounts {
-    let min_ready_seconds = ReplicaSet::of(set.object()).spec().min_ready_seconds();
-    let mut counts = count_pods(cx, set.uid(), min_ready_seconds);
+    let probation = probation(set);
+    let mut counts = count_pods(cx, set.uid(), probation);
     counts.active += created_count;
 
     for (key, write) in &step.writes {
-        let Some(pod) = cx.cached(key).and_then(|cached| cached.pod.as_ref()) else { continue };
+        let Some(cached @ Cached { pod: Some(pod), .. }) = cx.cached(key) else { continue };
         let is_controlled = pod.controller.as_ref().is_some_and(|uid| uid.as_str() == set.uid());
         let is_removed = write.object.as_ref().is_none_or(|(_, pod)| pod.is_deleting());
         if !is_controlled || !pod.is_active() || !is_removed {
@@ -394,7 +394,7 @@ fn counts_after(cx: &Context<'_>, set: &Cached, step: &Step, created_count: i64)
         counts.active -= 1;
         if pod.is_ready() && !nodes::is_lost(cx.cache, &pod.node) {
             counts.ready -= 1;
-            counts.available -= i64::from(is_available(cx, pod, min_ready_seconds));
+            counts.available -= i64::from(is_available(cx, cached, pod, probation));
         }
     }
 

@@ -16,13 +16,12 @@ use api::typed::{
 use api::validate::workload::share;
 use serde_json::Value;
 
+use super::availability::{Guard, Probation};
 use super::cache::{Cached, PodRef};
 use super::explanation::DeletionCause;
 use super::key::ObjectKey;
 use super::pod::PodInfo;
-use super::replica_set::{
-    MIN_READY_SECONDS, set_replica_failure, unscheduled_allowance, unscheduled_limit_message,
-};
+use super::replica_set::{set_replica_failure, unscheduled_allowance, unscheduled_limit_message};
 use super::revisions::{self, History};
 use super::step::admission::Obstacle;
 use super::step::{Context, Step};
@@ -134,11 +133,12 @@ impl<'a> Reconciler<'a> {
         (self.first_ordinal()..self.first_ordinal() + self.replicas()).contains(&ordinal)
     }
 
-    /// The effective `minReadySeconds`, which has a lower bound for new pods during an update.
-    fn min_ready_seconds(&self, pod: &Cached) -> i64 {
+    fn probation(&self, pod: &Cached) -> Probation {
         let is_new = |pod: &Cached| revision(pod) == self.history.current();
         let is_updating = is_new(pod) && self.pods.values().any(|pod| !is_new(pod.1));
-        self.spec().min_ready_seconds().max(if is_updating { MIN_READY_SECONDS } else { 0 })
+        let guard = if is_updating { Guard::AllPods } else { Guard::Off };
+
+        Probation { min_ready_seconds: self.spec().min_ready_seconds(), guard }
     }
 
     /// Creates and deletes pods. Returns why a pod cannot be created, unless it only has to wait.
@@ -251,17 +251,16 @@ impl<'a> Reconciler<'a> {
     }
 
     fn state(&self, (_, cached, pod): &PodRef<'_>, step: &mut Step) -> State {
-        let seconds = self.min_ready_seconds(cached);
-        match pod.available_from(seconds, self.cx.now.wall) {
+        match self.probation(cached).pending_until(cached, pod, self.cx.now) {
             _ if pod.deleting => State::Terminating,
             _ if pod.is_terminated() => State::Terminated,
             _ if nodes::is_lost(self.cx.cache, &pod.node) => State::Terminating,
-            None => State::Unready,
-            Some(at) if at > self.cx.now.wall && seconds > 0 => {
+            _ if !pod.is_ready() => State::Unready,
+            Some(at) => {
                 step.wake_at(at);
                 State::Ready
             }
-            Some(_) => State::Available,
+            None => State::Available,
         }
     }
 

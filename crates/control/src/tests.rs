@@ -36,6 +36,7 @@ mod replacements;
 pub mod replicated_volumes;
 mod replication_controllers;
 mod rollbacks;
+mod rollout_guard;
 mod rollouts;
 mod scale;
 mod single_writers;

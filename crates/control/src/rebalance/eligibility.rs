@@ -6,10 +6,11 @@ use api::annotations::REBALANCE;
 use api::selector::LabelSelector;
 use api::typed::{Deployment, PodDisruptionBudget, ReplicaSet, Workload};
 
+use crate::availability::{Guard, Probation};
 use crate::cache::Cached;
 use crate::deployment::{self, Bounds};
 use crate::key::ObjectKey;
-use crate::replica_set::{self, MIN_READY_SECONDS};
+use crate::replica_set;
 use crate::step::Context;
 
 /// Charts set this to "false" on pods that Kubernetes' cluster autoscaler must not move.
@@ -165,7 +166,7 @@ pub fn spec_obstacle<'a>(cx: &Context<'a>, deployment: &'a Cached, set: &Cached)
 
 fn pod_obstacle<'a>(cx: &Context<'a>, set: &'a Cached) -> Option<Reason> {
     let replicas = Workload::of(set.object()).spec().replicas();
-    let counts = replica_set::count_pods(cx, set.uid(), min_ready_seconds(set));
+    let counts = replica_set::count_pods(cx, set.uid(), probation(set));
     if counts.active > replicas {
         Some(Reason::RollingOut)
     } else if counts.available < replicas {
@@ -179,8 +180,11 @@ fn pod_obstacle<'a>(cx: &Context<'a>, set: &'a Cached) -> Option<Reason> {
 }
 
 /// How long a pod must have been ready before another may stop.
-pub fn min_ready_seconds(set: &Cached) -> i64 {
-    ReplicaSet::of(set.object()).spec().min_ready_seconds().max(MIN_READY_SECONDS)
+pub fn probation(set: &Cached) -> Probation {
+    Probation {
+        min_ready_seconds: ReplicaSet::of(set.object()).spec().min_ready_seconds(),
+        guard: Guard::AllPods,
+    }
 }
 
 /// The disruption budgets that select a pod.

@@ -7,6 +7,7 @@ use jiff::SignedDuration;
 
 use super::choice::Choice;
 use super::eligibility::{self, key_of};
+use crate::availability::GUARD_SECONDS;
 use crate::cache::{Cached, PodRef};
 use crate::conditions::{self, Condition};
 use crate::explanation::DeletionCause;
@@ -138,8 +139,8 @@ impl<'a> Move<'a> {
             return Progress::Released;
         };
 
-        let available_from = info.available_from(eligibility::min_ready_seconds(set), cx.now.wall);
-        let is_available = is_serving(cx, info) && available_from.is_some_and(|at| at <= cx.now.wall);
+        let pending_until = eligibility::probation(set).pending_until(new, info, cx.now);
+        let is_available = is_serving(cx, info) && pending_until.is_none();
         let budgets = || eligibility::budgets(cx, self.old_pod.1);
         let failure = self.failure(cx, owner);
         let old_name = self.old_pod.1.name();
@@ -190,7 +191,7 @@ impl<'a> Move<'a> {
 
         let deadline = Deployment::of(owner.object()).spec().progress_deadline_seconds();
         let seconds = deadline.unwrap_or(MAX_MOVE_SECONDS).min(MAX_MOVE_SECONDS)
-            + eligibility::min_ready_seconds(self.set);
+            + eligibility::probation(self.set).min_ready_seconds.max(GUARD_SECONDS);
         let created_at = new.meta().creation_timestamp().timestamp()?;
         let is_late = cx.now.wall.duration_since(created_at) > SignedDuration::from_secs(seconds);
 

@@ -409,9 +409,8 @@ fn available(fixture: &Fixture) -> Vec<String> {
         let set = sets.iter().find(|set| pod.controller_uid() == Some(set.uid())).unwrap();
         let source = if set.text(IMAGE) == web.text(IMAGE) { &web } else { set };
         let seconds = source.int("/spec/minReadySeconds");
-        crate::pod::PodInfo::read(pod)
-            .available_from(seconds, fixture.now().wall)
-            .is_some_and(|at| at <= fixture.now().wall)
+        let ready_since = crate::pod::PodInfo::read(pod).ready_since;
+        ready_since.is_some_and(|since| fixture.now().wall.duration_since(since).as_secs() >= seconds)
     };
 
     fixture.active_pods().into_iter().filter(is_available).map(|pod| pod.name().to_string()).collect()

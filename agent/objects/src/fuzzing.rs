@@ -65,11 +65,18 @@ fn check_id_token(bytes: &[u8]) -> Result<bool, String> {
 }
 
 fn provider_documents() -> Vec<Vec<u8>> {
-    let metadata = serde_json::json!({"issuer": PROVIDER_URL, "jwks_uri": PROVIDER_URL});
+    let metadata =
+        serde_json::json!({"issuer": PROVIDER_URL, "jwks_uri": PROVIDER_URL, "scopes_supported": ["email"]});
     vec![metadata.to_string().into(), PROVIDER_KEYS.into()]
 }
 
 fn check_provider_document(bytes: &[u8]) -> Result<bool, String> {
+    // They become arguments of the users' credential plugin.
+    let scopes = oidc::keys::scopes(bytes);
+    if !scopes.iter().all(|scope| scope.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_')) {
+        return Err(format!("the scopes {scopes:?} are not plain words"));
+    }
+
     let Ok(keys) = oidc::keys::signing_keys(bytes) else {
         return Ok(oidc::keys::key_set_url(bytes, PROVIDER_URL).is_ok());
     };

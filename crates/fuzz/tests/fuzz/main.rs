@@ -244,7 +244,7 @@ const READERS: &[(&str, &str, Result<&str, &str>)] = &[
 /// Files that hand bytes to a decoder of others (serde, bincode, foca), how often, and the target that reaches it, or why it needs none. What the store
 /// holds (`entry.value()`) was checked before it was written, and is not counted.
 const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
-    ("agent/objects/src/access/oidc/keys.rs", 2, Ok("provider-document")),
+    ("agent/objects/src/access/oidc/keys.rs", 3, Ok("provider-document")),
     ("agent/objects/src/access/tokens/claims.rs", 2, Ok("service-account-token")),
     ("agent/objects/src/access/tokens/issue.rs", 1, Err("derived JSON of an authenticated member")),
     ("agent/storage/src/backups.rs", 1, Err("derived JSON of an authenticated member, or of restic")),
@@ -318,6 +318,11 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
     ),
     ("agent/server/src/server/pod_streams/deleted.rs", 1, Err("derived JSON of an authenticated member")),
     ("agent/server/src/server/skein_api.rs", 1, Err("derived JSON, from administrators")),
+    (
+        "agent/server/src/server/skein_api/authentication.rs",
+        1,
+        Err("derived JSON of an authenticated member"),
+    ),
     ("agent/server/src/server/skein_api/maintenance.rs", 1, Err("any JSON, from administrators")),
     ("agent/src/start.rs", 3, Err("derived JSON, from root")),
     (

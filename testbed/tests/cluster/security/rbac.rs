@@ -19,7 +19,8 @@ const METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
 const WRITABLE: &str = "configmaps cronjobs daemonsets deployments deployments/scale events horizontalpodautoscalers ingresses \
     jobs leases networkpolicies persistentvolumeclaims poddisruptionbudgets pods pods/attach pods/exec pods/portforward \
     pods/proxy replicasets replicasets/scale replicationcontrollers replicationcontrollers/scale rolebindings roles secrets serviceaccounts services services/proxy statefulsets \
-    statefulsets/scale";
+    statefulsets/scale \
+    resourceclaims resourceclaimtemplates";
 const READABLE: &str =
     "certificates controllerrevisions endpoints endpointslices issuers limitranges pods/log resourcequotas";
 const CREATABLE: &str = "localsubjectaccessreviews pods/eviction serviceaccounts/token";

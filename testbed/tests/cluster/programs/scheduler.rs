@@ -1,5 +1,7 @@
 //! kube-scheduler runs beside skein's scheduler: with claims, with an unfit node, and after its leader's node is killed.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 use testbed::KillMode;
 
@@ -205,10 +207,17 @@ fn other_replica_continues_after_a_kill(world: &World) {
     world.until("the pod runs beside the leader", || world.running_pod_nodes(0, "web") == [victim.as_str()]);
 
     world.testbed.host(&victim).unwrap().kill(KillMode::Silent).unwrap();
+
+    // The other replica's connection to the API may have led to that node too. Go's client gives it up after 45 seconds,
+    // and then waits 15 for the lease.
+    let new_leader = testbed::clock::poll(Duration::from_secs(120), Duration::from_secs(1), || {
+        Some(leader()).filter(|name| *name != old_leader)
+    });
+    assert!(new_leader.is_some(), "the other replica did not take the lease");
+
     world.until("the pod is replaced", || {
         world.running_pod_nodes(0, "web").iter().any(|node| *node != victim)
     });
-    assert_ne!(leader(), old_leader);
 
     assert_is_avoided(world, "last", &victim);
 }

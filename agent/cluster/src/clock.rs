@@ -20,7 +20,9 @@ use std::sync::LazyLock;
 pub use agent_cores::clock_comparison as comparison;
 use jiff::Timestamp;
 use parking_lot::Mutex;
-pub use portable::clock::{blocking, fill_random, millis, monotonic, random_u64, secure_random, wall};
+pub use portable::clock::{
+    blocking, fill_random, millis, monotonic, next_tick, random_u64, secure_random, tick, wall,
+};
 use tracing::Instrument;
 
 use comparison::{Comparison, Now, Verdict};

@@ -93,7 +93,7 @@ pub fn watch(images: Arc<Images>, runtime: Arc<Runtime>) -> watch::Receiver<Opti
                 }
             }
 
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            clock::tick(CHECK_INTERVAL).await;
         }
     });
 

@@ -1,7 +1,7 @@
 //! Background tasks that start when the store opens: connecting to peers, opening this boot's session, and
 //! following the stored member list.
 
-use agent_cluster::clock::{blocking, spawn};
+use agent_cluster::clock::{self, blocking, spawn};
 use agent_cluster::identity::roster::{Member, Roster, read_members};
 use agent_cluster::identity::{self, roster};
 use agent_cluster::mesh::{Class, Mesh};
@@ -45,7 +45,7 @@ pub(super) async fn keep_connections(store: Store, mesh: Mesh) {
     mesh.connect_on_demand();
 
     loop {
-        tokio::time::sleep(timing::MESH_KEEP_OPEN).await;
+        clock::tick(timing::MESH_KEEP_OPEN).await;
         let voters = store.view().members().voters.clone();
         for voter in voters.iter().filter(|id| **id != mesh.me() && voters.contains(&mesh.me())) {
             mesh.keep_open(*voter, Class::Control);
@@ -66,7 +66,7 @@ pub(super) async fn retire_static_packet_keys(store: Store, mesh: Mesh) {
 pub(super) async fn release_memory(store: Store) {
     let mut floor = store.view().floor();
     loop {
-        tokio::time::sleep(TRIM_INTERVAL).await;
+        clock::tick(TRIM_INTERVAL).await;
         let previous_floor = std::mem::replace(&mut floor, store.view().floor());
         if previous_floor != floor {
             let _ = blocking(runtime::trim_heap).await;

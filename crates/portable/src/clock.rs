@@ -1,5 +1,6 @@
 //! Time, randomness and blocking work, for the command line and for the agent's own `clock` module.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -20,6 +21,22 @@ pub fn millis() -> u64 {
 #[expect(clippy::disallowed_methods, reason = "this is the module that reads the clock")]
 pub fn monotonic() -> std::time::Instant {
     std::time::Instant::now()
+}
+
+/// The next multiple of `period` since a fixed time in this process. Periodic tasks that sleep until then share a wake-up.
+pub fn next_tick(period: Duration) -> tokio::time::Instant {
+    static ORIGIN: LazyLock<std::time::Instant> = LazyLock::new(monotonic);
+
+    let origin = *ORIGIN;
+    let now = monotonic();
+    let into_period = now.duration_since(origin).as_nanos() % period.as_nanos().max(1);
+
+    (now + period.saturating_sub(Duration::from_nanos_u128(into_period))).into()
+}
+
+/// Sleeps until the [`next_tick`], which is at most `period` away.
+pub fn tick(period: Duration) -> tokio::time::Sleep {
+    tokio::time::sleep_until(next_tick(period))
 }
 
 /// This machine's wall time, for its logs and for comparisons with its own processes.

@@ -51,7 +51,7 @@ pub fn start(
 async fn send_heartbeats(socket: std::net::UdpSocket, address: SocketAddr) {
     loop {
         let _ = socket.send_to(&[], address);
-        sleep(HEARTBEAT).await;
+        portable::clock::tick(HEARTBEAT).await;
     }
 }
 

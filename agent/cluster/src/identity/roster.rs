@@ -136,7 +136,16 @@ impl Roster {
     }
 
     pub fn by_name(&self, name: &str) -> Option<Member> {
-        self.all().into_iter().find(|member| member.name == name)
+        self.find(|member| member.name == name)
+    }
+
+    pub fn find(&self, is_wanted: impl Fn(&Member) -> bool) -> Option<Member> {
+        self.0.read().values().find(|member| is_wanted(member)).cloned()
+    }
+
+    /// In ascending order. Much cheaper than [`Roster::all`].
+    pub fn ids(&self) -> Vec<NodeId> {
+        self.0.read().keys().copied().collect()
     }
 
     /// The member whose key has this hash.

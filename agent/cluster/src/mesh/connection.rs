@@ -48,7 +48,7 @@ pub async fn accept_all(mesh: Mesh, half: Half, endpoint: Endpoint) {
         }
 
         let from = canonical(handshake.remote_address());
-        let is_member_address = mesh.0.roster.all().iter().any(|member| canonical(member.address) == from);
+        let is_member_address = mesh.0.roster.find(|member| canonical(member.address) == from).is_some();
         let slots = if is_member_address { &member_slots } else { &slots };
 
         let is_counted =

@@ -26,7 +26,7 @@ pub fn watch(data: PathBuf) -> watch::Receiver<bool> {
                 sender.send_replace(is_low);
             }
 
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            clock::tick(CHECK_INTERVAL).await;
         }
     });
 

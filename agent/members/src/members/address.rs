@@ -37,6 +37,8 @@ use witnesses::Proof;
 
 /// Interval between checks of this machine's addresses.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Replaces it while the node has its own address. Only a change that the kernel reports can end that.
+const SETTLED_CHECK_MS: u64 = 30_000;
 
 /// An address outside any real network (RFC 5737), to look up the default route. Nothing is sent to it.
 const DEFAULT_ROUTE_PROBE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(198, 51, 100, 1)), 9);
@@ -111,11 +113,20 @@ pub async fn run(cluster: Arc<Cluster>, credential: Credential) {
 
     let mut absence = Absence::default();
     let mut previous = Decision::Stay;
+    let mut settled_until_ms = 0;
     loop {
         let is_periodic_check = tokio::select! {
             _ = checks.tick() => true,
             Some(()) = async { changes.as_ref().ok()?.next().await; Some(()) } => false,
         };
+
+        if is_periodic_check && clock::millis() < settled_until_ms {
+            cluster.mesh.share_hints();
+            checks.reset_at(clock::next_tick(CHECK_INTERVAL));
+            continue;
+        }
+
+        settled_until_ms = 0;
         let Ok(permit) = CHANGES.acquire().await else { return };
 
         let situation = observe(&cluster);
@@ -147,6 +158,11 @@ pub async fn run(cluster: Arc<Cluster>, credential: Credential) {
         if let Err(error) = apply(&cluster, &credential, change, is_wanted, permit).await {
             warn!(old = %situation.current, new = %local, %error, "this node's address could not be updated yet");
             tokio::time::sleep(RETRY_DELAY).await;
+        } else if changes.is_ok()
+            && decision == Decision::Stay
+            && situation.choice.address == situation.current
+        {
+            settled_until_ms = clock::millis() + SETTLED_CHECK_MS;
         }
     }
 }

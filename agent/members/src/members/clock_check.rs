@@ -51,7 +51,7 @@ pub async fn run(cluster: Arc<Cluster>) {
 
         // Until it has read the clocks of new voters, this node cannot notice a jump of its own.
         tokio::select! {
-            () = tokio::time::sleep(CHECK_INTERVAL) => {}
+            () = clock::tick(CHECK_INTERVAL) => {}
             Ok(()) = membership.changed() => {}
         }
     }

@@ -95,7 +95,7 @@ pub async fn run(cluster: Arc<Cluster>) {
             }
         }
 
-        tokio::time::sleep(timing::INCARNATION_INTERVAL).await;
+        clock::tick(timing::INCARNATION_INTERVAL).await;
     }
 }
 
@@ -109,16 +109,18 @@ pub fn location<'a>(members: impl IntoIterator<Item = &'a Member>) -> String {
 
 fn recipients(cluster: &Cluster) -> Vec<Member> {
     let me = cluster.me();
+    let leader = cluster.store.leader();
+    if let Some(leader) = leader.filter(|leader| *leader != me).and_then(|leader| cluster.roster.get(leader))
+    {
+        return vec![leader];
+    }
+
     let mut peers = cluster.roster.all();
     peers.retain(|member| member.node_id() != me);
 
-    let leader = cluster.store.leader();
     let view = cluster.store.view();
     let voters = &view.members().voters;
-    let may_lead = |member: &&Member| match leader {
-        Some(leader) => leader == member.node_id(),
-        None => voters.contains(&member.node_id()),
-    };
+    let may_lead = |member: &&Member| leader.is_none() && voters.contains(&member.node_id());
     let targets: Vec<Member> = peers.iter().filter(may_lead).cloned().collect();
 
     if targets.is_empty() && !peers.is_empty() {

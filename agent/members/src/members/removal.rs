@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use agent_cluster::clock;
 use agent_cluster::cluster::Cluster;
 use agent_cores::timing;
 use raft_store::NodeId;
@@ -24,7 +25,7 @@ pub async fn run(cluster: Arc<Cluster>, lifecycle: Lifecycle) {
     }
 
     loop {
-        tokio::time::sleep(timing::REMOVAL_CHECK).await;
+        clock::tick(timing::REMOVAL_CHECK).await;
         let is_removed = is_removed(&cluster);
         if is_removed == lifecycle.is_removed() {
             continue;

@@ -98,7 +98,7 @@ fn agreed_offset_ms() -> i64 {
 async fn sleep_unless_corrected(duration: Duration, offset_ms: i64) {
     let corrected = async {
         while agreed_offset_ms().abs_diff(offset_ms) < MIN_CORRECTION_MS {
-            tokio::time::sleep(CLOCK_CHECK_INTERVAL).await;
+            clock::tick(CLOCK_CHECK_INTERVAL).await;
         }
     };
 

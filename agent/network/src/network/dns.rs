@@ -87,6 +87,8 @@ pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
                 }
             }
             _ = ticks.tick() => {
+                ticks.reset_at(agent_cluster::clock::next_tick(CHECK_INTERVAL));
+
                 let current_upstreams = upstreams(&cluster.config.upstream_dns, cluster_dns);
                 if std::mem::replace(&mut forwarders, current_upstreams.clone()) != current_upstreams {
                     server.forward_to(current_upstreams);

@@ -27,7 +27,7 @@ pub fn watch(cluster: Arc<Cluster>, images: Arc<Images>) -> watch::Receiver<Opti
                 sender.send_if_modified(|known| std::mem::replace(known, error.clone()) != error);
             }
 
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            clock::tick(CHECK_INTERVAL).await;
         }
     });
 

@@ -86,7 +86,7 @@ impl Devices {
             if let Ok(catalog) = clock::blocking(|| cdi::scan(&cdi::DIRECTORIES)).await {
                 self.set_catalog(catalog);
             }
-            tokio::time::sleep(SCAN_INTERVAL).await;
+            clock::tick(SCAN_INTERVAL).await;
         }
     }
 

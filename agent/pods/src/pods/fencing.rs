@@ -84,15 +84,11 @@ pub async fn run(cluster: Arc<Cluster>, runtime: Arc<Runtime>, fencing: Arc<Fenc
 
         // A slow renewal has used up the interval before the next one.
         let has_leases = !driver.leases.deadlines().is_empty();
-        let wake_at_ms = if has_leases {
-            renewal_due_ms
-        } else {
-            clock::millis() + timing::LEASE_RENEWAL.as_millis() as u64
-        };
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             _ = stopping.changed() => {}
-            () = sleep_until(wake_at_ms) => {}
+            () = sleep_until(renewal_due_ms), if has_leases => {}
+            () = clock::tick(timing::LEASE_RENEWAL), if !has_leases => {}
         }
     }
 }

@@ -58,6 +58,8 @@ pub const BEHIND_QUORUM_MS: u64 = 10_000;
 pub const STALLED_DISK_MS: u64 = 3_000;
 /// The longest sync of a vote that an election waits for.
 pub const VOTE_SYNC_MS: u64 = 5_000;
+/// The pause in writes after which the commit index is stored alone. Any earlier write stores it for free.
+pub const COMMIT_PAUSE_MS: u64 = 1_000;
 /// The longest pause in writes that a slow disk waits for before it stores the commit index alone.
 pub const COMMIT_DELAY_MS: u64 = 10_000;
 /// After transferring leadership because of its disk, a re-elected leader waits this long before it does so again.
@@ -65,8 +67,12 @@ pub const LEADER_TRANSFER_BACKOFF_MS: u64 = 30_000;
 /// Entries are kept for a voter or learner that responded within this time, because it may be lagging or restarting.
 pub const PEER_RETENTION_MS: u64 = 10_000;
 
-/// How often an idle feeder sends a heartbeat.
+/// How often a feeder without new entries sends a heartbeat.
 pub const FEED_HEARTBEAT_MS: u64 = 150;
+/// The interval that an observer requests once it has caught up. It is short enough for the usual timeouts.
+pub const IDLE_FEED_HEARTBEAT_MS: u64 = 500;
+/// The same in a large cluster, where it is added to the timeouts. A longer one would only be replaced by QUIC's keep-alives.
+pub const QUIET_FEED_HEARTBEAT_MS: u64 = 1_000;
 /// After sending entries, a feeder batches newly applied ones for this long.
 pub const FEED_BATCH_DELAY_MS: u64 = 80;
 /// How often a subscriber acknowledges its durable index; sooner only after many bytes. An idle feeder's

@@ -23,6 +23,7 @@ pub struct Metrics {
     pub api_seconds: Family<Labels<1, String>, Histogram>,
     pub registry_requests: Family<Labels<2, String>, Counter>,
     pub write_seconds: Family<Labels<1>, Histogram>,
+    pub disk_jobs: Counter,
     pub planning_seconds: Histogram,
     pub waiting_pod_starts: Gauge,
     /// By host. Replaced whenever the Ingress routes change.
@@ -40,6 +41,7 @@ pub static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
     api_seconds: Family::new_with_constructor(seconds_histogram),
     registry_requests: Family::default(),
     write_seconds: Family::new_with_constructor(seconds_histogram),
+    disk_jobs: Counter::default(),
     planning_seconds: seconds_histogram(),
     waiting_pod_starts: Gauge::default(),
     ingress_expiry: Family::default(),
@@ -77,6 +79,9 @@ impl Metrics {
 
         let help = "Time until this node's writes are committed or fail";
         registry.register("skein_raft_write_duration_seconds", help, self.write_seconds.clone());
+
+        let help = "Synced writes of this node's log, and steps of its snapshots";
+        registry.register("skein_raft_disk_writes", help, self.disk_jobs.clone());
 
         let help = "Duration of one pass of the controllers and the scheduler";
         registry.register("skein_scheduler_pass_duration_seconds", help, self.planning_seconds.clone());

@@ -128,7 +128,7 @@ impl<D: Disk> Replica<D> {
         let takes_step = starts_snapshot || (may_step && log.has_snapshot_work());
 
         let has_ticked = std::mem::take(&mut self.housekeeping.has_ticked);
-        let is_commit_due = (has_ticked && self.writes.has_time_to_spare(self.now))
+        let is_commit_due = (has_ticked && self.now >= self.writes.commit_due())
             || self.unapplied.first().is_some_and(|entry| self.awaits_stored_commit(entry));
         let commit = self.durable_commit();
         let stores_commit = is_commit_due && !is_batch_queued && commit > log.hard_state().commit;

@@ -63,10 +63,10 @@ impl Writes {
         self.append_ms >= timing::SLOW_SYNC_MS
     }
 
-    /// Whether an optional sync is unlikely to delay the next write noticeably.
-    pub(super) fn has_time_to_spare(&self, now: Millis) -> bool {
-        let pause_ms = (4 * self.append_ms).min(timing::COMMIT_DELAY_MS);
-        !self.is_slow() || now.since(self.appended_at) >= pause_ms
+    /// When the commit index gets a sync of its own. A slow disk waits longer, because that sync would delay the next write.
+    pub(super) fn commit_due(&self) -> Millis {
+        let pause_ms = (4 * self.append_ms).clamp(timing::COMMIT_PAUSE_MS, timing::COMMIT_DELAY_MS);
+        Millis(self.appended_at.0 + pause_ms)
     }
 
     fn is_all_durable(&self) -> bool {

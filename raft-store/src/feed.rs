@@ -152,6 +152,9 @@ pub(crate) enum FeedMessage {
     /// Tells a voter or learner that the leader's log starts after `base`, so it needs a snapshot. `term` is
     /// the leader's term.
     SnapshotNeeded { term: u64, base: u64 },
+    /// Like a fitting `Ack`, from an observer that has caught up. Until the next entries or `Ack`, it needs a heartbeat
+    /// only at this interval, and whenever the feeder's status changes. From cluster version 7 on.
+    Idle { index: u64, heartbeat_ms: u64 },
 }
 
 /// Encodes a feed message.

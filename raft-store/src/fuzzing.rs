@@ -332,6 +332,7 @@ fn feed_seeds() -> Vec<Vec<u8>> {
         FeedMessage::ChunkAck { index: 70_000, chunks: 300, response: ChunkResponse::Missing },
         FeedMessage::ChunkAck { index: 1, chunks: 0, response: ChunkResponse::DiskFull },
         FeedMessage::Flush { index: 70_000 },
+        FeedMessage::Idle { index: 70_000, heartbeat_ms: 1_000 },
         FeedMessage::SnapshotNeeded { term: 3, base: 70_000 },
     ];
 

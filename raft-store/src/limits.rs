@@ -51,6 +51,8 @@ pub const EXPIRE_VALUE_BYTES: usize = 8 << 20;
 /// The maximum number of read index requests that a leader holds at once.
 pub const PENDING_READS: usize = 4_096;
 
+/// Up to this many nodes, no failure is noticed later in order to save CPU time.
+pub const SMALL_CLUSTER_NODES: usize = 20;
 /// The subscriber limit of an observer. Subscribers that are voters or learners do not count towards these limits.
 pub const FEEDS: usize = 64;
 /// The subscriber limit of a voter. It is low because writes wait for a voter's own work.

@@ -21,6 +21,8 @@ pub struct Version(pub u32);
 pub const OLDEST: Version = Version(3);
 /// The newest version that this binary supports. Every format introduced by skein 0.4.0 is gated on it.
 pub const NEWEST: Version = Version(7);
+/// Observers that have caught up request fewer heartbeats.
+pub(crate) const IDLE_FEEDS: Version = Version(7);
 
 /// The cluster versions that a binary supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

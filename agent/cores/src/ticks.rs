@@ -4,6 +4,7 @@
 //! first and, if one came from a member, discards the elapsed ticks instead of counting them as silence. The
 //! caller passes in the time.
 
+use raft_store::Millis;
 use raft_store::timing::{HEARTBEAT_MS, TICK_MS};
 
 /// The ticks that are delivered together while messages are arriving: one heartbeat interval.
@@ -33,6 +34,14 @@ impl Ticks {
         let quiet = now.saturating_sub(self.last_message) > QUIET_MS;
         let interval = if quiet { TICK_MS } else { TICK_MS * BATCH_TICKS };
         (self.last_tick + interval).saturating_sub(now)
+    }
+
+    /// The same for a replica that may be idle (`Replica::idle_until`).
+    pub fn millis_until_needed(&self, now: u64, idle_until: Option<Millis>) -> u64 {
+        match idle_until {
+            Some(until) => until.0.max(self.last_tick + TICK_MS).saturating_sub(now),
+            None => self.millis_until_due(now),
+        }
     }
 
     /// The thread starts waiting for input, for at most `timeout_ms`.

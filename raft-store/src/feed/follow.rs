@@ -45,6 +45,8 @@ struct Subscription {
     /// The commit index to catch up with, and when it was set. Once it is reached, the feeder's current one
     /// replaces it.
     target: Option<(u64, Millis)>,
+    /// The heartbeat interval that the last acknowledgement requested.
+    idle_heartbeat_ms: Option<u64>,
 }
 
 /// An observer's feed state.
@@ -148,16 +150,45 @@ impl Follower {
         self.subscription.is_some_and(|subscription| subscription.feeder == peer)
     }
 
-    /// Whether the feeder has timed out. One that has already sent data and responds to gossip may only be
-    /// busy, so it gets a longer timeout.
+    /// Whether the feeder has timed out.
     pub(crate) fn is_silent(&self, now: Millis) -> bool {
-        self.subscription.is_some_and(|subscription| {
-            let may_be_busy =
-                subscription.status.is_some() && self.peers.get(&subscription.feeder) == Some(&false);
-            let timeout_ms =
-                if may_be_busy { timing::BUSY_FEEDER_TIMEOUT_MS } else { timing::FEEDER_TIMEOUT_MS };
-            now.since(subscription.last_received) >= timeout_ms * self.timeout_factor
-        })
+        self.subscription.is_some_and(|subscription| now >= self.deadline(&subscription))
+    }
+
+    /// A feeder that has already sent data and responds to gossip may only be busy, so it gets a longer timeout.
+    fn deadline(&self, subscription: &Subscription) -> Millis {
+        let may_be_busy = subscription.status.is_some() && self.is_unsuspected(subscription.feeder);
+        let timeout_ms = if may_be_busy { timing::BUSY_FEEDER_TIMEOUT_MS } else { timing::FEEDER_TIMEOUT_MS };
+        let extension_ms = subscription.idle_heartbeat_ms.filter(|ms| *ms > timing::IDLE_FEED_HEARTBEAT_MS);
+
+        Millis(subscription.last_received.0 + timeout_ms * self.timeout_factor + extension_ms.unwrap_or(0))
+    }
+
+    fn is_unsuspected(&self, peer: NodeId) -> bool {
+        self.peers.get(&peer) == Some(&false)
+    }
+
+    /// The heartbeat interval to request with the acknowledgement of `index`, if the feed is healthy and has no more entries.
+    pub(crate) fn request_idle(&mut self, index: u64) -> Option<u64> {
+        let (feeder, status, _) = self.feeder_status()?;
+        if index < status.commit || status.leader == 0 || !self.is_unsuspected(feeder) {
+            return None;
+        }
+
+        let is_small_cluster = self.peers.len() < limits::SMALL_CLUSTER_NODES;
+        let heartbeat_ms =
+            if is_small_cluster { timing::IDLE_FEED_HEARTBEAT_MS } else { timing::QUIET_FEED_HEARTBEAT_MS };
+
+        self.subscription.as_mut()?.idle_heartbeat_ms = Some(heartbeat_ms);
+        Some(heartbeat_ms)
+    }
+
+    /// When the feeder times out, if the feed is idle.
+    pub(crate) fn idle_deadline(&self) -> Option<Millis> {
+        let subscription = self.subscription.as_ref()?;
+        let is_idle = subscription.idle_heartbeat_ms.is_some() && subscription.leaderless_since.is_none();
+
+        is_idle.then(|| self.deadline(subscription))
     }
 
     /// Leaves a feeder that is unresponsive or unnecessary, and picks a new one if needed. Returns the nodes to notify.
@@ -266,8 +297,7 @@ impl Follower {
             crate::replica::mix_bits(self.seed ^ self.last_stream) % timing::FEEDER_SWITCH_DELAY_MS;
         let has_settled = now.since(subscription.started) >= timing::FEEDER_SWITCH_DELAY_MS + jitter_ms
             && now >= self.next_switch;
-        let is_responsive =
-            |peer| self.peers.get(&peer) == Some(&false) && !self.silent_until.contains_key(&peer);
+        let is_responsive = |peer| self.is_unsuspected(peer) && !self.silent_until.contains_key(&peer);
         let is_backing_off = |peer| self.not_before.get(&peer).is_some_and(|until| *until > now);
 
         has_settled
@@ -291,7 +321,7 @@ impl Follower {
         let feeding_voter = feeder.filter(|feeder| voters.contains(feeder) && is_small_cluster);
 
         let candidates =
-            self.peers.keys().copied().filter(move |peer| voters.contains(peer) && Some(*peer) != leader);
+            voters.iter().copied().filter(move |peer| self.peers.contains_key(peer) && Some(*peer) != leader);
         candidates.filter(move |peer| is_any_better || feeding_voter.is_some_and(|voter| *peer < voter))
     }
 
@@ -355,6 +385,7 @@ impl Follower {
             last_ack: Millis(0),
             unacked_bytes: 0,
             target: None,
+            idle_heartbeat_ms: None,
         });
 
         Some((feeder, self.last_stream))
@@ -400,6 +431,7 @@ impl Follower {
 
         subscription.last_ack = now;
         subscription.unacked_bytes = 0;
+        subscription.idle_heartbeat_ms = None;
         Some((subscription.feeder, subscription.stream))
     }
 

@@ -47,6 +47,10 @@ struct Subscriber {
     /// The last index and size of each unacknowledged batch.
     in_flight: VecDeque<(u64, u64)>,
     last_sent: Millis,
+    /// The status in that message.
+    sent_status: Option<FeederStatus>,
+    /// The heartbeat interval that the subscriber has requested, while it has all entries.
+    idle_heartbeat_ms: Option<u64>,
     last_received: Millis,
     /// When the subscriber was last nearly caught up. `last_progress` is when it last made progress or had everything.
     last_caught_up: Millis,
@@ -216,6 +220,7 @@ impl Feeder {
         let Some(subscriber) = self.subscribers.get_mut(&from).filter(is_valid_ack) else { return };
 
         subscriber.last_received = now;
+        subscriber.idle_heartbeat_ms = None;
         if index > subscriber.acked {
             subscriber.acked = index;
             subscriber.last_progress = now;
@@ -234,6 +239,30 @@ impl Feeder {
         if !fits && subscriber.transfer.is_none() {
             subscriber.resend_after(now, index);
         }
+    }
+
+    /// Handles the acknowledgement of a subscriber that has caught up.
+    pub(crate) fn handle_idle(
+        &mut self,
+        now: Millis,
+        from: NodeId,
+        stream: u64,
+        index: u64,
+        heartbeat_ms: u64,
+    ) {
+        self.handle_ack(now, from, stream, (index, true));
+
+        if let Some(subscriber) = self.subscribers.get_mut(&from)
+            && subscriber.stream == stream
+        {
+            let heartbeat_ms = heartbeat_ms.clamp(timing::FEED_HEARTBEAT_MS, timing::QUIET_FEED_HEARTBEAT_MS);
+            subscriber.idle_heartbeat_ms = Some(heartbeat_ms);
+        }
+    }
+
+    /// When the next heartbeat is due.
+    pub(crate) fn next_heartbeat(&self) -> Option<Millis> {
+        self.subscribers.values().map(Subscriber::next_heartbeat).min()
     }
 
     /// Removes a subscriber that has left, if the stream ID matches.
@@ -336,11 +365,12 @@ impl Feeder {
                 );
             }
 
-            if bodies.is_empty() && now.since(subscriber.last_sent) >= timing::FEED_HEARTBEAT_MS {
+            if bodies.is_empty() && subscriber.needs_heartbeat(now, context.status) {
                 bodies.push(subscriber.heartbeat(context));
             }
             if !bodies.is_empty() {
                 subscriber.last_sent = now;
+                subscriber.sent_status = Some(context.status);
             }
 
             let stream = subscriber.stream;
@@ -405,6 +435,8 @@ impl Subscriber {
             in_flight: VecDeque::new(),
             // Zero, so that the first message is sent immediately.
             last_sent: Millis(0),
+            sent_status: None,
+            idle_heartbeat_ms: None,
             last_received: now,
             last_caught_up: now,
             last_progress: now,
@@ -438,6 +470,27 @@ impl Subscriber {
     fn rejection(&self, to: NodeId, reason: RejectReason, others: &[NodeId]) -> Outgoing {
         let message = FeedMessage::Rejected { reason, others: others.to_vec() };
         Outgoing { to, stream: self.stream, body: Arc::new(encode(&message)) }
+    }
+
+    fn next_heartbeat(&self) -> Millis {
+        // Only a heartbeat reveals that the last batch was lost.
+        let has_everything = self.acked + 1 >= self.next_index;
+
+        match self.idle_heartbeat_ms {
+            // At the same time for all subscribers, which wakes the feeder once.
+            Some(interval_ms) if has_everything => {
+                Millis((self.last_sent.0 + 1).next_multiple_of(interval_ms))
+            }
+            _ => Millis(self.last_sent.0 + timing::FEED_HEARTBEAT_MS),
+        }
+    }
+
+    fn needs_heartbeat(&self, now: Millis, status: FeederStatus) -> bool {
+        // A new commit index travels with its entries.
+        let has_changed =
+            self.sent_status.is_some_and(|sent| FeederStatus { commit: status.commit, ..sent } != status);
+
+        now >= self.next_heartbeat() || (self.idle_heartbeat_ms.is_some() && has_changed)
     }
 
     fn has_credit(&self) -> bool {

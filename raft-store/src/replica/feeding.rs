@@ -13,7 +13,7 @@ use crate::feed::serve::{Feeder, FeederContext, Outgoing};
 use crate::feed::{self, Batch, FeedMessage, FeederStatus, LogPosition};
 use crate::ids::{Millis, NodeId};
 use crate::replica::reads::ReadContext;
-use crate::{limits, timing, wire};
+use crate::{limits, timing, version, wire};
 
 impl<D: Disk> Replica<D> {
     pub(super) fn handle_feed_message(&mut self, from: NodeId, stream: u64, message: FeedMessage) {
@@ -42,6 +42,9 @@ impl<D: Disk> Replica<D> {
                 self.feeder.handle_chunk_ack(self.now, from, stream, (index, chunks, response));
             }
             FeedMessage::Ack { index, fits } => self.feeder.handle_ack(self.now, from, stream, (index, fits)),
+            FeedMessage::Idle { index, heartbeat_ms } => {
+                self.feeder.handle_idle(self.now, from, stream, index, heartbeat_ms);
+            }
             FeedMessage::Leave => self.feeder.unsubscribe(from, stream),
             FeedMessage::Rejected { reason, others } if self.follower.is_from(from, stream) => {
                 if reason == feed::RejectReason::Diverged {
@@ -136,6 +139,23 @@ impl<D: Disk> Replica<D> {
         [self.feeder.due(), self.commit_notice_due()].into_iter().flatten().min()
     }
 
+    /// Until this time or the next input, the replica needs no ticks: it is an observer with nothing to do. A driver
+    /// may ignore this. [`Replica::due`] still applies.
+    pub fn idle_until(&self) -> Option<Millis> {
+        let feeder_deadline = self.follower.idle_deadline()?;
+        let has_disk_work = !self.is_disk_idle()
+            || self.lacks_space()
+            || self.partial_snapshot.is_some()
+            || self.log.if_idle()?.has_snapshot_work();
+        if self.is_member() || has_disk_work || !self.reads.is_empty() {
+            return None;
+        }
+
+        let has_unstored_commit = self.durable_commit() > self.log.hard_state().commit;
+        let commit_due = has_unstored_commit.then(|| self.writes.commit_due());
+        [Some(feeder_deadline), commit_due, self.feeder.next_heartbeat()].into_iter().flatten().min()
+    }
+
     /// Sends the pending messages to all subscribers.
     pub(super) fn serve_subscribers(&mut self) {
         if self.feeder.subscriber_count() == 0 {
@@ -153,8 +173,14 @@ impl<D: Disk> Replica<D> {
     pub(super) fn acknowledge_feed(&mut self, message: &Message) {
         let target =
             if message.reject { self.follower.stream() } else { self.follower.take_due_ack(self.now) };
-        if let Some((feeder, stream)) = target {
-            self.send_feed(feeder, stream, &FeedMessage::Ack { index: message.index, fits: !message.reject });
+        let Some((feeder, stream)) = target else { return };
+
+        let index = message.index;
+        let may_idle = !message.reject && !self.is_member() && self.state.version >= version::IDLE_FEEDS;
+        if may_idle && let Some(heartbeat_ms) = self.follower.request_idle(index) {
+            self.send_feed(feeder, stream, &FeedMessage::Idle { index, heartbeat_ms });
+        } else {
+            self.send_feed(feeder, stream, &FeedMessage::Ack { index, fits: !message.reject });
         }
     }
 

@@ -81,6 +81,10 @@ impl Reads {
         Reads { next_context, waiting: Vec::new(), rounds: Vec::new(), backoff: 1, now: Millis(0) }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.rounds.is_empty()
+    }
+
     pub(super) fn enqueue(&mut self, id: ReadId, source: ReadSource, now: Millis) {
         self.waiting.push(PendingRead { id, source, arrived: now });
     }

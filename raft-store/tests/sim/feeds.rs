@@ -469,3 +469,35 @@ fn writes_during_a_transfer_need_no_second_snapshot() {
 
     settle(&mut world);
 }
+
+/// The heartbeats that a sole voter sends to its observer in ten idle seconds, and the requests to slow down.
+fn idle_messages(version: Version) -> [u64; 2] {
+    let mut world = World::with_binaries(1, 2, [(1, version), (2, version)].into());
+    world.run_for(5_000);
+    world.feed_messages.clear();
+    world.run_for(10_000);
+
+    assert!(!world.feed_messages.contains_key("subscribe"), "the feed was interrupted");
+    ["batch", "idle"].map(|kind| world.feed_messages.get(kind).copied().unwrap_or(0))
+}
+
+#[test]
+fn idle_feed_slows_down_from_version_7() {
+    let [heartbeats, requests] = idle_messages(Version(6));
+    assert!(heartbeats > 45 && requests == 0, "{heartbeats} heartbeats, {requests} requests");
+
+    let [heartbeats, _] = idle_messages(Version(7));
+    assert!((19..=21).contains(&heartbeats), "{heartbeats} heartbeats");
+}
+
+#[test]
+fn idle_observer_needs_ticks_only_for_a_read() {
+    let mut world = world(4, &[2, 3], &[]);
+    world.run_for(15_000);
+    let is_idle = |world: &World, id| world.nodes[&id].replica.as_ref().unwrap().idle_until().is_some();
+    assert_eq!([1, 2, 3, 4].map(|id| is_idle(&world, id)), [false, false, false, true]);
+
+    world.input(4, Input::Read { id: ReadId(1) });
+    assert!(!is_idle(&world, 4));
+    assert!(world.run_until(1_000, |w| w.reads.len() == 1 && is_idle(w, 4)));
+}

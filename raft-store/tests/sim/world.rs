@@ -36,7 +36,7 @@ pub const CLUSTER: ClusterId = ClusterId([7; 16]);
 pub const ENVELOPE_BYTES: usize = 17;
 /// The envelope version of feed messages. Their names follow, by variant number.
 const FEED_VERSION: u8 = 2;
-const FEED_KINDS: [&str; 12] = [
+const FEED_KINDS: [&str; 13] = [
     "subscribe",
     "batch",
     "snapshot",
@@ -49,6 +49,7 @@ const FEED_KINDS: [&str; 12] = [
     "chunk ack",
     "flush",
     "snapshot needed",
+    "idle",
 ];
 
 #[derive(Debug)]

@@ -259,7 +259,7 @@ impl ReplicaDriver {
 
         loop {
             let now = clock::millis();
-            let wait = Duration::from_millis(self.ticks.millis_until_due(now));
+            let wait = Duration::from_millis(self.ticks.millis_until_needed(now, self.replica.idle_until()));
             let due = self.replica.due().map(|due| Duration::from_millis(due.0.saturating_sub(now)));
             let wait = due.map_or(wait, |due| wait.min(due));
             self.ticks.start_waiting(now, wait.as_millis() as u64);
@@ -388,6 +388,7 @@ impl ReplicaDriver {
     fn start_disk_job(&mut self) {
         let Some(job) = self.replica.take_job() else { return };
 
+        crate::metrics::METRICS.disk_jobs.inc();
         self.job_timer.start(clock::millis());
         if self.disk_jobs.send(job).is_err() {
             self.exit_with(&Fatal::Stopped);

@@ -163,7 +163,7 @@ struct Inner {
     /// Receives Raft messages, once the store is open.
     raft_sink: OnceLock<Sink>,
     /// Receives gossip, once its driver runs.
-    gossip_sink: OnceLock<Sink>,
+    gossip_sink: OnceLock<Sink<GossipMessage>>,
 }
 
 /// Checks that the port can be bound, without keeping it. The mesh of an attempt that just failed holds the
@@ -185,7 +185,13 @@ fn listen_address(port: u16) -> SocketAddr {
 }
 
 /// Handles a message from a member. Must not block.
-pub type Sink = Box<dyn Fn(NodeId, Vec<u8>) + Send + Sync>;
+pub type Sink<T = Vec<u8>> = Box<dyn Fn(NodeId, T) + Send + Sync>;
+
+/// The datagrams that the gossip driver handles.
+pub enum GossipMessage {
+    Packet(Vec<u8>),
+    Digest(u32),
+}
 
 /// This node's end of the mesh. Cheap to clone.
 #[derive(Clone)]
@@ -303,7 +309,7 @@ impl Mesh {
     }
 
     /// Delivers gossip to `sink`. Until then it is dropped, as any datagram may be.
-    pub fn set_gossip_sink(&self, sink: Sink) {
+    pub fn set_gossip_sink(&self, sink: Sink<GossipMessage>) {
         let _ = self.0.gossip_sink.set(sink);
     }
 

@@ -4,6 +4,8 @@
 //! [`crate::liveness`] declares nodes dead.
 
 mod local_health;
+pub mod schedule;
+mod suspicions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::{NonZeroU8, NonZeroUsize};
@@ -186,6 +188,24 @@ impl Membership {
     pub fn state(&self) -> Vec<u8> {
         let members: Vec<&Known<Gossiper>> = self.foca.iter_membership_state().collect();
         serde_json::to_vec(&members).unwrap_or_default()
+    }
+
+    /// A hash that is the same on all nodes that agree about these members, which must be sorted. It is a wire format.
+    fn digest(&self, ids: &[u64]) -> u32 {
+        let others = self.foca.iter_membership_state().map(|known| (*known.id(), known.state()));
+        // Last, so that it replaces this node's earlier boot.
+        let all = others.chain([(*self.foca.identity(), State::Alive)]);
+        let states: BTreeMap<u64, _> = all.map(|(member, state)| (member.id, (member.boot, state))).collect();
+
+        let mut bytes = Vec::new();
+        for id in ids {
+            let Some((boot, state)) = states.get(id) else { continue };
+            bytes.extend(id.to_be_bytes());
+            bytes.extend(boot.to_be_bytes());
+            bytes.push(u8::from(*state == State::Alive));
+        }
+
+        crc32c::crc32c(&bytes)
     }
 
     fn announce_to_members(&mut self, ids: &[u64], runtime: &mut AccumulatingRuntime<Gossiper>) {

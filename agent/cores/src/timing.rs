@@ -6,6 +6,10 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use control::features;
+use raft_store::Version;
+use raft_store::limits::SMALL_CLUSTER_NODES;
+
 /// The largest timeout factor. An election then still ends well within the default fencing lease.
 pub const MAX_FACTOR: u32 = 6;
 
@@ -35,12 +39,21 @@ impl Stretched {
     }
 }
 
+/// Whether a cluster is so large that its nodes save CPU time, and notice some failures later for it.
+pub fn is_quiet(version: Version, nodes: usize) -> bool {
+    version >= features::QUIET_NODES && nodes > SMALL_CLUSTER_NODES
+}
+
 const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
 /// Interval between gossip probes, each of a random node.
 pub const GOSSIP_PROBE_PERIOD: Duration = ms(250);
+/// Replaces it after an answered probe, on an observer of a [quiet](is_quiet) cluster.
+pub const GOSSIP_QUIET_PROBE_PERIOD: Duration = ms(1_000);
+/// How long such an observer waits for a refutation before it acts on a suspicion. Voters act at once.
+pub const GOSSIP_QUIET_SUSPICION_DELAY: Duration = ms(1_000);
 /// Timeout of a direct gossip probe, after which other nodes are asked to probe.
 pub const GOSSIP_PROBE_RTT: Duration = ms(100);
 /// With a timeout factor, a probe is sent up to this many times, so that a lost packet raises no suspicion.
@@ -56,7 +69,7 @@ pub const GOSSIP_MEMBERS_INTERVAL: Duration = ms(1_000);
 /// Number of unanswered announcements after which a node that gossip has never met is suspected.
 pub const GOSSIP_MAX_UNANSWERED: u32 = 4;
 
-/// Interval between full exchanges of gossip state over a stream. The state grows with the cluster, and beyond 100 nodes
+/// Interval between comparisons of the gossip state with a random member's. The state grows with the cluster, and beyond 100 nodes
 /// the interval does too, so that a node's traffic stays the same. Failure detection does not depend on it.
 pub fn gossip_exchange_interval(nodes: usize) -> Duration {
     ms(100 * nodes.max(100) as u64)
@@ -176,7 +189,7 @@ pub const LEASE_READ: Duration = ms(1_500);
 pub const DISARM_TIMEOUT: Duration = ms(5_000);
 /// Interval and timeout of the probes of the overlay path to each other node.
 pub const PATH_ROUND: Stretched = Stretched(ms(1_000));
-/// In a large cluster, a round of path probes takes this long per node.
+/// A round of many path probes takes this long for each.
 pub const PATH_PROBE_SPACING: Duration = ms(20);
 /// How long a starting node waits for a quorum before it runs some pods without one. Longer than [`KEY_REFUSAL_GRACE`], so that a
 /// removed node finds out first.

@@ -106,7 +106,7 @@ pub(super) async fn start(
 
     // Gossip, and the handle that all subsystems share.
     let membership = Membership::new(me.node_id(), boot, clock::random_u64());
-    let (gossip, suspects) = gossip::start(membership, mesh.clone(), roster.clone());
+    let (gossip, suspects) = gossip::start(membership, &mesh, roster.clone(), store.clone());
     clock::with_comparison(|comparison, _| *comparison = Comparison::new(me.node_id(), config.built));
 
     let clock_suspicion = watch::Sender::new(None);

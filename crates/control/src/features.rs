@@ -141,6 +141,8 @@ pub const ACME_ACCOUNT_SETTINGS: Version = RELEASE_0_4;
 pub const PROVIDER_SCOPES: Version = RELEASE_0_4;
 /// The kinds of `resource.k8s.io`, and the `not-ready` taint, which an earlier leader would not remove.
 pub const OTHER_SCHEDULERS: Version = RELEASE_0_4;
+/// Gossip compares digests before it exchanges its state, and the nodes of a large cluster probe less often.
+pub const QUIET_NODES: Version = RELEASE_0_4;
 
 #[cfg(test)]
 mod tests {

@@ -16,7 +16,7 @@ use tracing::debug;
 
 use super::packets::{self, Agreement, EXPORTER_LABEL, KeyMaterial, Nonce, Packets};
 use super::wire::{self, Datagram};
-use super::{Class, Incoming, Mesh};
+use super::{Class, GossipMessage, Incoming, Mesh};
 use crate::clock;
 use crate::identity::roster::Member;
 
@@ -83,7 +83,7 @@ impl Mesh {
 
     /// Sends a datagram to every other member.
     pub fn broadcast(&self, datagram: &Datagram) {
-        let others = self.0.roster.all().into_iter().map(|member| member.node_id());
+        let others = self.0.roster.ids().into_iter();
         for id in others.filter(|id| *id != self.me()) {
             self.send_datagram(id, datagram);
         }
@@ -181,7 +181,10 @@ impl Mesh {
         match wire::decode(bytes) {
             // Answered here, so that a pong means only that this process is running.
             Ok(Datagram::Ping(number)) => return Some(Datagram::Pong(number)),
-            Ok(Datagram::Gossip(bytes)) => self.0.gossip_sink.get()?(from, bytes),
+            Ok(Datagram::Gossip(bytes)) => self.0.gossip_sink.get()?(from, GossipMessage::Packet(bytes)),
+            Ok(Datagram::GossipDigest(digest)) => {
+                self.0.gossip_sink.get()?(from, GossipMessage::Digest(digest))
+            }
             Ok(Datagram::Pong(number)) => self.deliver(Incoming::Pong { from, number }),
             Ok(Datagram::DiskFull(full)) => self.deliver(Incoming::DiskFull { from, full }),
             Ok(Datagram::Hints(hints)) => self.merge_hints(&hints),

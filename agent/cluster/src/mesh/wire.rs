@@ -33,6 +33,8 @@ pub enum Datagram {
     Hints(Vec<(u64, SocketAddr)>),
     /// The connection is still needed. From cluster version 5 on.
     InUse,
+    /// A hash of the sender's gossip state. A receiver with another one starts an exchange. From cluster version 7 on.
+    GossipDigest(u32),
 }
 
 /// A request between members.

@@ -31,6 +31,9 @@ pub struct Machine {
     pub containers: RefCell<Containers>,
     /// The true time at which it last had a fault, or its agent started.
     pub disturbed_at_ms: Cell<u64>,
+    /// Both count only gossip and the replica.
+    pub wake_ups: Cell<u64>,
+    pub sent_packets: Cell<u64>,
 }
 
 impl Machine {

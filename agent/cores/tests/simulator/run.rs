@@ -76,6 +76,13 @@ pub fn chaos(seed: u64, nodes: usize, bug: Option<Bug>) -> Result<Summary, Viola
 impl Run {
     /// A converged cluster with its workloads.
     pub fn form(seed: u64, nodes: usize, bug: Option<Bug>) -> Result<Run, Violation> {
+        let mut run = Run::form_empty(seed, nodes, bug)?;
+        user::create_workloads(&run.world, nodes.clamp(6, MAX_REPLICAS));
+        run.heal_and_converge(FORMATION_MS)?;
+        Ok(run)
+    }
+
+    pub fn form_empty(seed: u64, nodes: usize, bug: Option<Bug>) -> Result<Run, Violation> {
         let world = World::new(seed, bug);
         let mut run = Run { world: world.clone(), faults: Vec::new(), max_nodes: nodes + MAX_JOINS };
         world.add_machine(NodeId(1), vec![NodeId(1)]);
@@ -97,9 +104,6 @@ impl Run {
                 .map_err(|detail| Violation { check: Check::Replicas, detail })
         };
         run.until(FORMATION_MS, has_formed)?;
-
-        user::create_workloads(&world, nodes.clamp(6, MAX_REPLICAS));
-        run.heal_and_converge(FORMATION_MS)?;
         Ok(run)
     }
 

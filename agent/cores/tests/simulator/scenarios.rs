@@ -85,3 +85,46 @@ fn fenced_pod_is_frozen_and_replaced_during_a_long_partition() {
 
     assert_eq!(run.world.history.borrow().counts.frozen_pods_replaced, 1);
 }
+
+/// The mean wake-ups and sent packets per second of the observers in an idle cluster.
+fn idle_cost(nodes: usize) -> [f64; 2] {
+    const SECONDS: u64 = 20;
+
+    let mut run = Run::form_empty(1, nodes, None).unwrap();
+    run.advance(20_000).unwrap();
+    let mut observers = run.world.machines();
+    observers.retain(|machine| !run.view().members().is_voter(machine.id));
+
+    let take_rates = || {
+        let wake_ups: u64 = observers.iter().map(|machine| machine.wake_ups.take()).sum();
+        let packets: u64 = observers.iter().map(|machine| machine.sent_packets.take()).sum();
+        [wake_ups, packets].map(|count| count as f64 / SECONDS as f64 / observers.len() as f64)
+    };
+    take_rates();
+    run.advance(SECONDS * 1_000).unwrap();
+    take_rates()
+}
+
+#[test]
+fn idle_cost_of_an_observer_does_not_grow_with_the_cluster() {
+    for (nodes, max_wake_ups, max_packets) in [(10, 17.0, 12.5), (21, 6.5, 5.2), (42, 6.5, 5.2)] {
+        let [wake_ups, packets] = idle_cost(nodes);
+        println!("{nodes} nodes: {wake_ups:.1} wake-ups and {packets:.1} packets per second");
+        assert!(wake_ups <= max_wake_ups && packets <= max_packets);
+    }
+}
+
+#[test]
+fn quiet_observers_learn_of_a_new_leader_at_once() {
+    let mut run = Run::form_empty(1, 22, None).unwrap();
+    run.advance(20_000).unwrap();
+
+    let leaders = |run: &Run| -> Vec<_> {
+        run.world.agents().iter().map(|agent| agent.store.leadership.get().leader).collect()
+    };
+    let old_leader = leaders(&run)[0].unwrap();
+    run.inject(Fault::PowerCut(vec![old_leader]), 600_000);
+    run.advance(1_500).unwrap();
+
+    assert!(leaders(&run).iter().all(|leader| leader.is_some_and(|leader| leader != old_leader)));
+}

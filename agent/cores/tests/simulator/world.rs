@@ -113,6 +113,8 @@ impl World {
             wall_offset_ms: Cell::new(0),
             containers: RefCell::new(containers),
             disturbed_at_ms: Cell::new(0),
+            wake_ups: Cell::new(0),
+            sent_packets: Cell::new(0),
         };
 
         self.machines.borrow_mut().insert(id, Rc::new(machine));
@@ -164,6 +166,7 @@ impl World {
         to: NodeId,
         receive: impl FnOnce(Rc<Agent>) + 'static,
     ) -> bool {
+        self.machine(from).sent_packets.update(|count| count + 1);
         if !self.delivers(from, to) {
             return false;
         }

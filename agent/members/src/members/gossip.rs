@@ -1,132 +1,152 @@
-//! The gossip driver: passes packets, timers and state exchanges between the membership core and the mesh.
+//! The gossip driver: passes packets, the time and state exchanges between the membership core and the mesh.
 //! Runs on the mesh thread.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use agent_cluster::clock::{self, spawn};
 use agent_cluster::identity::roster::Roster;
-use agent_cluster::mesh::Mesh;
 use agent_cluster::mesh::wire::{Datagram, Request, Response};
-use agent_cores::membership::{Effect, Input, Membership, Timer};
+use agent_cluster::mesh::{GossipMessage, Mesh};
+use agent_cluster::store::Store;
+use agent_cores::membership::schedule::{Action, Gossip, Surroundings};
+use agent_cores::membership::{Input, Membership};
 use agent_cores::timing;
 use raft_store::NodeId;
 use tokio::sync::{mpsc, oneshot, watch};
 
+/// The most requests that are handled before the timers.
+const MAX_REQUESTS_PER_ROUND: usize = 256;
+
 /// A request to the driver.
 pub enum GossipRequest {
     Input(Input),
-    /// A timer of the core, and when it expired.
-    Timer(Timer, Instant),
+    Digest {
+        from: NodeId,
+        digest: u32,
+    },
     /// Returns the full gossip state, to send to another member.
     State(oneshot::Sender<Vec<u8>>),
 }
 
-/// Starts the driver. Returns its request channel and the set of nodes that this node suspects.
-pub fn start(
-    mut core: Membership,
+struct Driver {
+    gossip: Gossip,
     mesh: Mesh,
     roster: Roster,
+    store: Store,
+    requests: mpsc::UnboundedSender<GossipRequest>,
+    suspects: watch::Sender<BTreeSet<NodeId>>,
+}
+
+/// Starts the driver. Returns its request channel and the set of nodes that this node suspects.
+pub fn start(
+    core: Membership,
+    mesh: &Mesh,
+    roster: Roster,
+    store: Store,
 ) -> (mpsc::UnboundedSender<GossipRequest>, watch::Receiver<BTreeSet<NodeId>>) {
-    let (requests, mut receiver) = mpsc::unbounded_channel();
+    let (requests, receiver) = mpsc::unbounded_channel();
     let (suspects, suspects_receiver) = watch::channel(BTreeSet::new());
-    let feedback = requests.clone();
+
     let incoming = requests.clone();
-    mesh.set_gossip_sink(Box::new(move |_, bytes| {
-        let _ = incoming.send(GossipRequest::Input(Input::Datagram(bytes)));
+    mesh.set_gossip_sink(Box::new(move |from, message| {
+        let _ = incoming.send(match message {
+            GossipMessage::Packet(bytes) => GossipRequest::Input(Input::Datagram(bytes)),
+            GossipMessage::Digest(digest) => GossipRequest::Digest { from, digest },
+        });
     }));
 
-    let thread = mesh.clone();
+    let gossip = Gossip::new(core, clock::random_u64());
+    let driver = Driver { gossip, mesh: mesh.clone(), roster, store, requests: requests.clone(), suspects };
     // On the thread that handles its packets, probes are not delayed and an idle agent wakes no other thread.
-    thread.spawn(async move {
-        let mut exchange_timer = mesh.timers().after(Duration::ZERO);
-        let mut members_timer = mesh.timers().after(Duration::ZERO);
-        loop {
-            let input = tokio::select! {
-                request = receiver.recv() => match request {
-                    Some(GossipRequest::Input(input)) => input,
-                    Some(GossipRequest::Timer(timer, expiry)) => {
-                        Input::DelayedTimer(timer, clock::monotonic().saturating_duration_since(expiry))
-                    }
-                    Some(GossipRequest::State(reply)) => {
-                        let _ = reply.send(core.state());
-                        continue;
-                    }
-                    None => return,
-                },
-                () = &mut members_timer => {
-                    members_timer.set_after(timing::GOSSIP_MEMBERS_INTERVAL);
-                    Input::Members(roster.all().iter().map(|member| member.id).collect())
-                }
-                () = &mut exchange_timer => {
-                    exchange_timer.set_after(timing::gossip_exchange_interval(roster.all().len()));
-                    exchange_state(&core, &mesh, &roster, &feedback);
-                    continue;
-                }
-            };
-
-            core.set_timeout_factor(timing::factor());
-
-            let previous_slowdown = core.slowdown();
-            let effects = core.handle(input);
-            if core.slowdown() != previous_slowdown {
-                tracing::debug!(slowdown = core.slowdown(), "adjusting the gossip timeouts to this node's own delays");
-            }
-
-            for effect in effects {
-                match effect {
-                    Effect::Send { to, bytes } if suspects.borrow().contains(&to) => {
-                        mesh.send_to_suspect(to, &Datagram::Gossip(bytes))
-                    }
-                    Effect::Send { to, bytes } => mesh.send_datagram(to, &Datagram::Gossip(bytes)),
-                    Effect::Wake { after, timer } => schedule_timer(&mesh, after, feedback.clone(), timer),
-                    Effect::Suspects(set) => {
-                        tracing::info!(suspects = ?set.iter().map(ToString::to_string).collect::<Vec<_>>(), "the set of suspected nodes changed");
-                        suspects.send_replace(set);
-                    }
-                }
-            }
-        }
-    });
+    mesh.spawn(driver.run(receiver));
 
     (requests, suspects_receiver)
 }
 
-fn schedule_timer(
-    mesh: &Mesh,
-    after: Duration,
-    feedback: mpsc::UnboundedSender<GossipRequest>,
-    timer: Timer,
-) {
-    let expiry = clock::monotonic() + after;
-    let due = mesh.timers().at(expiry);
+impl Driver {
+    async fn run(mut self, mut receiver: mpsc::UnboundedReceiver<GossipRequest>) {
+        let started = clock::monotonic();
+        let mut alarm = self.mesh.timers().at(started);
+        let mut requests = Vec::new();
 
-    spawn(async move {
-        due.await;
-        let _ = feedback.send(GossipRequest::Timer(timer, expiry));
-    });
-}
+        loop {
+            tokio::select! {
+                biased;
+                _ = receiver.recv_many(&mut requests, MAX_REQUESTS_PER_ROUND) => {}
+                () = &mut alarm => {}
+            }
 
-/// Exchanges the full gossip state with a random member.
-fn exchange_state(
-    core: &Membership,
-    mesh: &Mesh,
-    roster: &Roster,
-    feedback: &mpsc::UnboundedSender<GossipRequest>,
-) {
-    let peers: Vec<NodeId> =
-        roster.all().iter().map(|member| member.node_id()).filter(|id| *id != mesh.me()).collect();
-    if peers.is_empty() {
-        return;
+            let now_ms = clock::monotonic().duration_since(started).as_millis() as u64;
+            self.gossip.core.set_timeout_factor(timing::factor());
+            for request in requests.drain(..) {
+                self.handle(now_ms, request);
+            }
+
+            self.poll(now_ms);
+            alarm.set(started + Duration::from_millis(self.gossip.due_ms()));
+        }
     }
 
-    let to = peers[(clock::random_u64() % peers.len() as u64) as usize];
-    let mesh = mesh.clone();
-    let feedback = feedback.clone();
-    let state = core.state();
-    spawn(async move {
-        if let Ok(Response::Exchanged(remote_state)) = mesh.request(to, Request::Exchange(state)).await {
-            let _ = feedback.send(GossipRequest::Input(Input::Exchange(remote_state)));
+    fn handle(&mut self, now_ms: u64, request: GossipRequest) {
+        match request {
+            GossipRequest::Input(input) => self.gossip.handle(now_ms, input),
+            GossipRequest::Digest { from, digest } => self.gossip.compare(from, digest),
+            GossipRequest::State(reply) => {
+                let _ = reply.send(self.gossip.core.state());
+            }
         }
-    });
+    }
+
+    fn poll(&mut self, now_ms: u64) {
+        let surroundings = || {
+            let view = self.store.view();
+            let is_voter = view.members().is_voter(self.mesh.me());
+            Surroundings { members: self.roster.ids(), version: view.version(), is_voter }
+        };
+
+        let previous_slowdown = self.gossip.core.slowdown();
+        for action in self.gossip.poll(now_ms, surroundings) {
+            self.perform(action);
+        }
+
+        let slowdown = self.gossip.core.slowdown();
+        if slowdown != previous_slowdown {
+            tracing::debug!(slowdown, "adjusting the gossip timeouts to this node's own delays");
+        }
+    }
+
+    fn perform(&self, action: Action) {
+        match action {
+            Action::Send { to, bytes } => self.send(to, &Datagram::Gossip(bytes)),
+            Action::SendDigest { to, digest } => self.send(to, &Datagram::GossipDigest(digest)),
+            Action::Exchange(peer) => self.exchange_state(peer),
+            Action::Suspects(set) => {
+                let suspects: Vec<String> = set.iter().map(ToString::to_string).collect();
+                tracing::info!(?suspects, "the set of suspected nodes changed");
+                self.suspects.send_replace(set);
+            }
+        }
+    }
+
+    fn send(&self, to: NodeId, datagram: &Datagram) {
+        if self.suspects.borrow().contains(&to) {
+            self.mesh.send_to_suspect(to, datagram);
+        } else {
+            self.mesh.send_datagram(to, datagram);
+        }
+    }
+
+    fn exchange_state(&self, peer: NodeId) {
+        let mesh = self.mesh.clone();
+        let requests = self.requests.clone();
+        let state = self.gossip.core.state();
+
+        spawn(async move {
+            if let Ok(Response::Exchanged(remote_state)) = mesh.request(peer, Request::Exchange(state)).await
+            {
+                let _ = requests.send(GossipRequest::Input(Input::Exchange(remote_state)));
+            }
+        });
+    }
 }

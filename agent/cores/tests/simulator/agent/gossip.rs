@@ -1,81 +1,67 @@
 //! Drives the membership core, and tells the replica which nodes it suspects.
 
 use std::rc::Rc;
-use std::time::Duration;
 
-use agent_cores::membership::{Effect, Input, Membership, Timer};
-use agent_cores::timing;
+use agent_cores::membership::schedule::{Action, Gossip, Surroundings};
+use agent_cores::membership::{Input, Membership};
 use raft_store::NodeId;
 
+use super::Agent;
 use super::store::{Reply, Request};
-use super::{Agent, millis};
 use crate::bug::Bug;
 use crate::executor::unless;
 use crate::objects::{self, MEMBER_PREFIX};
 
 pub enum Message {
     Input(Input),
-    /// With the true time at which it expired.
-    Timer(Timer, u64),
+    Digest(NodeId, u32),
     State(Reply<Vec<u8>>),
 }
 
 pub async fn run(agent: Rc<Agent>) {
-    let mut core = Membership::new(agent.id, agent.machine.boots.get(), agent.world.random(0..u64::MAX));
-    let mut members_due_ms = 0;
-    let mut exchange_due_ms = 0;
+    let world = &agent.world;
+    let core = Membership::new(agent.id, agent.machine.boots.get(), world.random(0..u64::MAX));
+    let mut gossip = Gossip::new(core, world.random(0..u64::MAX));
+    gossip.reports_delays = !world.has(Bug::IgnoredTimerDelay);
 
     loop {
-        let mut messages = agent.gossip.take_all();
-        // After a stall, nothing says whether the timers or the packets are seen first.
-        if messages.len() > 1 && agent.world.random(0..2) == 0 {
-            messages.sort_by_key(|message| !matches!(message, Message::Timer(..)));
-        }
-
+        agent.machine.wake_ups.update(|count| count + 1);
         let now_ms = agent.now_ms();
-        if now_ms >= members_due_ms {
-            members_due_ms = now_ms + millis(timing::GOSSIP_MEMBERS_INTERVAL);
-            let members = agent.members.borrow().iter().map(|member| member.0).collect();
-            messages.push(Message::Input(Input::Members(members)));
+
+        // After a stall, nothing says whether the timers or the packets are seen first.
+        if world.random(0..2) == 0 {
+            poll(&agent, &mut gossip, now_ms);
         }
-        if now_ms >= exchange_due_ms {
-            exchange_due_ms = now_ms + millis(timing::gossip_exchange_interval(agent.members.borrow().len()));
-            agent.spawn(exchange_state(agent.clone(), core.state()));
+        for message in agent.gossip.take_all() {
+            match message {
+                Message::Input(input) => gossip.handle(now_ms, input),
+                Message::Digest(from, digest) => gossip.compare(from, digest),
+                Message::State(reply) => reply.push(gossip.core.state()),
+            }
         }
 
-        for message in messages {
-            handle(&agent, &mut core, message);
-        }
-        unless(agent.sleep_until(members_due_ms), agent.gossip.ready()).await;
+        poll(&agent, &mut gossip, now_ms);
+        unless(agent.sleep_until(gossip.due_ms()), agent.gossip.ready()).await;
     }
 }
 
-fn handle(agent: &Rc<Agent>, core: &mut Membership, message: Message) {
+fn poll(agent: &Rc<Agent>, gossip: &mut Gossip, now_ms: u64) {
     let world = &agent.world;
-    let input = match message {
-        Message::Input(input) => input,
-        Message::Timer(timer, _) if world.has(Bug::IgnoredTimerDelay) => Input::Timer(timer),
-        Message::Timer(timer, expiry_ms) => {
-            Input::DelayedTimer(timer, Duration::from_millis(world.now_ms() - expiry_ms))
-        }
-        Message::State(reply) => return reply.push(core.state()),
+    let send = |to, message| {
+        world.send(agent.id, to, |remote| remote.gossip.push(message));
+    };
+    let surroundings = || {
+        let view = agent.store.view();
+        let is_voter = view.members().is_voter(agent.id);
+        Surroundings { members: agent.members.borrow().clone(), version: view.version(), is_voter }
     };
 
-    for effect in core.handle(input) {
-        match effect {
-            Effect::Send { to, bytes } => {
-                world.send(agent.id, to, |remote| remote.gossip.push(Message::Input(Input::Datagram(bytes))));
-            }
-            Effect::Wake { after, timer } => {
-                let message = Message::Timer(timer, world.now_ms() + millis(after));
-                let agent = Rc::downgrade(agent);
-                world.executor.call_after(millis(after) * 1_000, move || {
-                    if let Some(agent) = agent.upgrade() {
-                        agent.gossip.push(message);
-                    }
-                });
-            }
-            Effect::Suspects(suspects) => {
+    for action in gossip.poll(now_ms, surroundings) {
+        match action {
+            Action::Send { to, bytes } => send(to, Message::Input(Input::Datagram(bytes))),
+            Action::SendDigest { to, digest } => send(to, Message::Digest(agent.id, digest)),
+            Action::Exchange(peer) => agent.spawn(exchange_state(agent.clone(), peer, gossip.core.state())),
+            Action::Suspects(suspects) => {
                 let new_count = suspects.difference(&agent.suspects.borrow()).count();
                 world.history.borrow_mut().counts.suspicions += new_count as u64;
 
@@ -86,19 +72,14 @@ fn handle(agent: &Rc<Agent>, core: &mut Membership, message: Message) {
     }
 }
 
-async fn exchange_state(agent: Rc<Agent>, state: Vec<u8>) {
-    let peers = agent.other_members();
-    if peers.is_empty() {
-        return;
-    }
-
+async fn exchange_state(agent: Rc<Agent>, peer: NodeId, state: Vec<u8>) {
     let exchange = async |remote: Rc<Agent>| {
         let reply = Reply::default();
         remote.gossip.push(Message::State(reply.clone()));
         remote.gossip.push(Message::Input(Input::Exchange(state)));
         reply.receive().await
     };
-    if let Some(remote_state) = agent.request(agent.world.pick(&peers), exchange).await {
+    if let Some(remote_state) = agent.request(peer, exchange).await {
         agent.gossip.push(Message::Input(Input::Exchange(remote_state)));
     }
 }

@@ -64,13 +64,14 @@ pub async fn run(agent: Rc<Agent>, replica: Replica<MemDisk>) {
 
         let now_ms = agent.now_ms();
         let until_due_ms = driver.replica.due().map_or(u64::MAX, |due| due.0.saturating_sub(now_ms));
-        let wait_ms = ticks.millis_until_due(now_ms).min(until_due_ms);
+        let wait_ms = ticks.millis_until_needed(now_ms, driver.replica.idle_until()).min(until_due_ms);
         ticks.start_waiting(now_ms, wait_ms);
         agent.timeout(wait_ms, agent.store.requests.ready()).await;
 
         let now_ms = agent.now_ms();
         let requests = agent.store.requests.take_all();
         ticks.stop_waiting(now_ms);
+        agent.machine.wake_ups.update(|count| count + 1);
         if !requests.is_empty() {
             driver.tick(ticks.before_input(now_ms));
         }

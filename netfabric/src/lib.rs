@@ -45,7 +45,8 @@ pub use fabric::{Fabric, FabricConfig, OpenError, ResetError};
 pub use firewall::{Hook, is_our_table};
 pub use kernel::address_changes::AddressChanges;
 pub use kernel::firewalls::{
-    TrackingReason, blocking_legacy_firewall, suspected_firewall, unreadable_tables,
+    TrackingReason, blocking_legacy_firewall, may_have_unreported_drift, suspected_firewall,
+    unreadable_tables,
 };
 pub use kernel::inside;
 pub use kernel::observe::{blocking_firewall, overlay_tracking};

@@ -37,6 +37,7 @@ use agent_cluster::config::PublishAddresses;
 use agent_cluster::identity::roster::{self, Member, Roster, read_members};
 use agent_cluster::store::object_cache::ObjectCache;
 use agent_cluster::store::{PrefixChanges, Store, Subscription};
+use agent_cores::timing;
 use api::network::{ClusterNetwork, node_address};
 use api::typed::{EndpointSlice, NetworkPolicy, Node, PersistentVolume, Pod, Service};
 use netfabric::{
@@ -253,6 +254,8 @@ struct Driver {
 
 /// Interval between full passes, which run even if nothing has changed.
 const FULL_PASS_INTERVAL: Duration = Duration::from_secs(30);
+/// In a large cluster, this many full passes in a row are skipped if the kernel would have reported a change.
+const MAX_SKIPPED_FULL_PASSES: u32 = 9;
 /// A full pass reads every Service back from the kernel, so this many of them add one interval.
 const SERVICES_PER_INTERVAL: usize = 1_000;
 /// The interval while a condition is reported, so that a fix is noticed soon.
@@ -270,6 +273,7 @@ impl Driver {
 
         let mut last_desired = None;
         let mut full_pass = tokio::time::interval(FULL_PASS_INTERVAL);
+        let mut skipped_passes = 0;
         loop {
             let mut batch = Vec::new();
             let mut is_full_pass = false;
@@ -290,7 +294,10 @@ impl Driver {
                 changed = self.held_addresses.changed() => if changed.is_err() { return },
                 () = self.sources.tunnels.changed() => {}
                 () = self.fabric.wait_for_drift() => has_drifted = true,
-                _ = full_pass.tick() => is_full_pass = true,
+                _ = full_pass.tick() => {
+                    is_full_pass = skipped_passes == MAX_SKIPPED_FULL_PASSES || !self.may_skip_full_pass();
+                    skipped_passes = if is_full_pass { 0 } else { skipped_passes + 1 };
+                }
             }
 
             // Batch the queued commands. The view is read afterwards, so that no pod is attached with a state older than itself.
@@ -352,6 +359,12 @@ impl Driver {
                 let _ = reply.send(());
             }
         }
+    }
+
+    fn may_skip_full_pass(&self) -> bool {
+        timing::is_quiet(self.sources.store.view().version(), self.state.members.len())
+            && self.conditions.borrow().is_empty()
+            && !netfabric::may_have_unreported_drift()
     }
 
     async fn respond_to_checks(

@@ -69,8 +69,19 @@ fn legacy_rules() -> Vec<Value> {
     iptables::to_nft_items(&saved_legacy_rules().unwrap_or_default())
 }
 
+/// Whether another program may have blocked pod traffic in a way that [`crate::Fabric::wait_for_drift`] cannot report:
+/// iptables-legacy is in use, or forwarding is off. This is much cheaper than a full pass.
+pub fn may_have_unreported_drift() -> bool {
+    let forwards =
+        std::fs::read_to_string("/proc/sys/net/ipv4/ip_forward").is_ok_and(|value| value.trim() == "1");
+    has_legacy_tables() || !forwards
+}
+
+fn has_legacy_tables() -> bool {
+    std::fs::read_to_string("/proc/thread-self/net/ip_tables_names").is_ok_and(|names| !names.is_empty())
+}
+
 fn saved_legacy_rules() -> io::Result<String> {
     // Running the program would load its kernel modules.
-    let tables = std::fs::read_to_string("/proc/thread-self/net/ip_tables_names").unwrap_or_default();
-    if tables.is_empty() { Ok(String::new()) } else { save(Iptables::Legacy) }
+    if has_legacy_tables() { save(Iptables::Legacy) } else { Ok(String::new()) }
 }

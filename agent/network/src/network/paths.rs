@@ -4,24 +4,23 @@
 //! probes are answered by the peer's kernel, whatever the version or state of its agent.
 
 pub mod echo;
+mod peers;
+mod rotation;
 mod setup;
 pub mod tracker;
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-use agent_cluster::clock::spawn;
+use agent_cluster::clock::{self, spawn};
 use agent_cluster::cluster::Cluster;
 use agent_cluster::identity::roster::Member;
-use agent_cluster::store::object_cache::ObjectCache;
 use agent_cores::timing;
 use agent_members::members::address::local_addresses;
 use agent_members::members::probe::{Pings, kernel_responds};
 use api::network::node_address;
-use api::typed::Node;
-use api::{Object, keys};
-use control::health::{self, Health};
 use futures_util::future::join_all;
 use raft_store::NodeId;
 use tokio::sync::watch;
@@ -29,6 +28,8 @@ use tracing::warn;
 
 use super::FabricHandle;
 use echo::Echo;
+use peers::Peers;
+use rotation::{Class, Rotation};
 use setup::Confirmations;
 use tracker::{BrokenPaths, Cause, PeerState, Probe, Tracker};
 
@@ -95,42 +96,39 @@ fn publish<T: PartialEq + Clone>(sender: &watch::Sender<T>, new: T) {
 impl Prober {
     async fn run(self, unreachable: watch::Sender<BTreeSet<NodeId>>, broken: watch::Sender<BrokenPaths>) {
         let cluster = &self.cluster;
-        let pod_network = cluster.network().default_network();
         cluster.store.startup_view().await;
         super::encryption::wait_for_routes(cluster).await;
 
         let mut tracker = Tracker::default();
         let mut confirmations = Confirmations::default();
-        let mut states = ObjectCache::of(Node::KIND, |node| Some(peer_state(node)));
+        let mut rotation = Rotation::default();
+        let mut peers = Peers::new(cluster.name().into());
         loop {
-            let peers = cluster.roster.all().into_iter().filter(|member| member.node_id() != cluster.me());
-            let with_overlay_address =
-                |member: Member| Some((node_address(pod_network.block(member.block)?), member));
-            let peers: Vec<(Ipv4Addr, Member)> = peers.filter_map(with_overlay_address).collect();
-            let count = u32::try_from(peers.len()).unwrap_or(u32::MAX);
-            let round_duration = timing::PATH_ROUND.get().max(timing::PATH_PROBE_SPACING * count);
-            let echo = Echo::send(peers.iter().map(|(with_overlay_address, _)| *with_overlay_address));
-            tokio::time::sleep(round_duration).await;
+            let mut ids = cluster.roster.ids();
+            let is_quiet = timing::is_quiet(cluster.store.view().version(), ids.len());
+            ids.retain(|id| *id != cluster.me());
+
+            let suspects = cluster.suspects();
+            let selected = if is_quiet {
+                rotation.next_round(cluster.me(), &ids, |id| classify(id, &peers, &tracker, &suspects))
+            } else {
+                ids.iter().copied().collect()
+            };
+
+            let targets: Vec<Target> = selected.into_iter().filter_map(|id| self.target(id)).collect();
+            let echo = Echo::send(targets.iter().map(|target| target.overlay));
+            wait_for_replies(targets.len()).await;
 
             // A confirmation counts only for probes that are sent after it.
             let confirmed_peers = confirmations.completed();
             let responders = echo.map(Echo::responders).unwrap_or_default();
-            // A firewall may drop ICMP and nothing else, so silence is confirmed with TCP.
-            let faults = join_all(peers.iter().map(async |(with_overlay_address, member)| {
-                if responders.contains(with_overlay_address) {
-                    None
-                } else {
-                    diagnose_with_tcp(*with_overlay_address, member).await
-                }
-            }))
-            .await;
-            states.advance_to(&cluster.store.view(), |_, _, _| {});
+            let faults = join_all(targets.iter().map(|target| target.diagnose(&responders))).await;
+            peers.follow(&cluster.store.view(), &cluster.roster, is_quiet);
 
             let suspects = cluster.suspects();
-            let state_of = |name: &str| states.get(&keys::object(Node::KIND, "", name).into_bytes()).copied();
-            let probes = peers.into_iter().zip(faults).map(|((_, member), fault)| Probe {
+            let probes = targets.into_iter().zip(faults).map(|(Target { member, .. }, fault)| Probe {
                 node: member.node_id(),
-                state: state_of(&member.name).unwrap_or(PeerState::OutOfService),
+                state: peers.get(member.node_id()).state,
                 has_confirmed_setup: confirmed_peers.contains(&member.node_id()),
                 is_suspected: suspects.contains(&member.node_id()),
                 address: member.address.ip(),
@@ -138,7 +136,12 @@ impl Prober {
                 fault,
             });
 
-            tracker.record_round(probes);
+            let probes: Vec<Probe> = probes.collect();
+            if probes.iter().any(|probe| tracker.is_new_blockage(probe)) {
+                rotation.doubt_all();
+            }
+
+            tracker.record_round(&ids, probes.into_iter());
             publish(&unreachable, tracker.unreachable());
             self.pings.set_lost_overlays(tracker.lost());
             if let Some(fabric) = self.fabric.get() {
@@ -159,21 +162,51 @@ impl Prober {
             publish(&broken, broken_now);
         }
     }
-}
 
-fn peer_state(node: &Object) -> PeerState {
-    match Health::of(node) {
-        Health::Healthy if health::is_in_service(node) => PeerState::InService,
-        Health::Healthy => PeerState::OutOfService,
-        Health::Stale | Health::AgentDown | Health::Dead => PeerState::Unhealthy,
+    fn target(&self, id: NodeId) -> Option<Target> {
+        let member = self.cluster.roster.get(id)?;
+        let block = self.cluster.network().default_network().block(member.block)?;
+
+        Some(Target { overlay: node_address(block), member })
     }
 }
 
-/// What is wrong with the path, if the API port does not answer through the overlay either.
-async fn diagnose_with_tcp(overlay: Ipv4Addr, member: &Member) -> Option<Cause> {
-    let responds = |ip| kernel_responds(SocketAddr::new(ip, member.api_port));
-    if responds(overlay.into()).await {
-        return None;
+fn classify(id: NodeId, peers: &Peers, tracker: &Tracker, suspects: &BTreeSet<NodeId>) -> Class {
+    let peer = peers.get(id);
+
+    if peer.reports_fault || tracker.is_doubtful(id, peer.state, suspects.contains(&id)) {
+        Class::Doubtful
+    } else if peer.has_endpoints && peer.state == PeerState::InService {
+        Class::InUse
+    } else {
+        Class::Other
     }
-    Some(if responds(member.address.ip()).await { Cause::Overlay } else { Cause::Network })
+}
+
+/// Sleeps for one round. It ends on the agent's shared tick, or else a little early to approach that.
+async fn wait_for_replies(probes: usize) {
+    const MAX_SHIFT: Duration = Duration::from_millis(100);
+
+    let spacing = timing::PATH_PROBE_SPACING * u32::try_from(probes).unwrap_or(u32::MAX);
+    let duration = timing::PATH_ROUND.get().max(spacing);
+    let earliest_end = clock::monotonic() + duration.saturating_sub(MAX_SHIFT);
+
+    tokio::time::sleep_until(clock::next_tick(duration).max(earliest_end.into())).await;
+}
+
+struct Target {
+    member: Member,
+    overlay: Ipv4Addr,
+}
+
+impl Target {
+    /// What is wrong with the path. A firewall may drop ICMP and nothing else, so silence is confirmed with TCP.
+    async fn diagnose(&self, responders: &BTreeSet<Ipv4Addr>) -> Option<Cause> {
+        let responds = |ip| kernel_responds(SocketAddr::new(ip, self.member.api_port));
+        if responders.contains(&self.overlay) || responds(self.overlay.into()).await {
+            return None;
+        }
+
+        Some(if responds(self.member.address.ip()).await { Cause::Overlay } else { Cause::Network })
+    }
 }

@@ -146,15 +146,32 @@ impl Path {
 pub struct Tracker(BTreeMap<NodeId, Path>);
 
 impl Tracker {
-    /// Takes one probe for every other member.
-    pub fn record_round(&mut self, probes: impl Iterator<Item = Probe>) {
-        let mut previous_paths = std::mem::take(&mut self.0);
-        for probe in probes {
-            let mut path = previous_paths.remove(&probe.node).unwrap_or_default();
-            path.record(&probe);
+    /// Takes the probes of one round, and forgets the nodes that are not among the sorted `peers`.
+    pub fn record_round(&mut self, peers: &[NodeId], probes: impl Iterator<Item = Probe>) {
+        self.0.retain(|node, _| peers.binary_search(node).is_ok());
 
-            self.0.insert(probe.node, Path { name: probe.name, ..path });
+        for probe in probes {
+            let path = self.0.entry(probe.node).or_default();
+            path.record(&probe);
+            path.name = probe.name;
         }
+    }
+
+    /// Whether the next probe of this path is likely to change what is avoided or reported.
+    pub fn is_doubtful(&self, node: NodeId, state: PeerState, is_suspected: bool) -> bool {
+        let Some(path) = self.0.get(&node) else { return true };
+        if path.reported_cause.is_some() || path.move_rounds > 0 {
+            return true;
+        }
+
+        // Gossip reports the return of a node that is down.
+        let is_down = is_suspected && state != PeerState::InService && path.failures >= AVOID_AFTER_ROUNDS;
+        !is_down && (is_suspected || path.failures > 0)
+    }
+
+    /// Whether a path that used to work has failed, although its node is up.
+    pub fn is_new_blockage(&self, probe: &Probe) -> bool {
+        probe.fault == Some(Cause::Overlay) && self.0.get(&probe.node).is_some_and(|path| path.failures == 0)
     }
 
     /// The nodes that must confirm their setup before their paths can be reported.
@@ -241,11 +258,13 @@ mod tests {
         }
     }
 
+    const PEERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
+
     /// Plays rounds for one node, and returns for each: `a` if it is avoided, `R` if also reported, `r` if only reported.
     fn play(rounds: &str) -> String {
         let mut tracker = Tracker::default();
         let round = |round| {
-            tracker.record_round([probe(2, round)].into_iter());
+            tracker.record_round(&PEERS, [probe(2, round)].into_iter());
 
             match (tracker.unreachable().is_empty(), tracker.broken().is_empty()) {
                 (true, true) => '.',
@@ -274,7 +293,7 @@ mod tests {
         let is_lost = |rounds: &str, other_node: char| {
             let mut tracker = Tracker::default();
             for round in rounds.chars() {
-                tracker.record_round([probe(2, round), probe(3, other_node)].into_iter());
+                tracker.record_round(&PEERS, [probe(2, round), probe(3, other_node)].into_iter());
             }
 
             tracker.lost().contains_key(&NodeId(2))
@@ -291,11 +310,13 @@ mod tests {
     fn node_with_a_new_address_has_time_to_restart() {
         let rounds_until_lost = |first_rounds: &str| {
             let mut tracker = Tracker::default();
-            tracker.record_round([probe(2, '.')].into_iter());
+            tracker.record_round(&PEERS, [probe(2, '.')].into_iter());
 
             first_rounds.chars().chain(['s'; 100]).position(|round| {
-                tracker
-                    .record_round([Probe { address: [10, 0, 0, 2].into(), ..probe(2, round) }].into_iter());
+                tracker.record_round(
+                    &PEERS,
+                    [Probe { address: [10, 0, 0, 2].into(), ..probe(2, round) }].into_iter(),
+                );
                 !tracker.lost().is_empty()
             })
         };
@@ -343,7 +364,7 @@ mod tests {
         let is_asked = |rounds: &str| {
             let mut tracker = Tracker::default();
             for round in rounds.chars() {
-                tracker.record_round([probe(2, round)].into_iter());
+                tracker.record_round(&PEERS, [probe(2, round)].into_iter());
             }
 
             tracker.unconfirmed().contains(&NodeId(2))
@@ -355,5 +376,27 @@ mod tests {
         for rounds in [".", "j", "d", "n", ".?", "?.", "?x?"] {
             assert!(!is_asked(rounds), "{rounds}");
         }
+    }
+
+    #[test]
+    fn path_is_doubtful_until_it_works_or_its_node_is_known_to_be_down() {
+        let is_doubtful = |rounds: &str, state, is_suspected| {
+            let mut tracker = Tracker::default();
+            for round in rounds.chars() {
+                tracker.record_round(&PEERS, [probe(2, round)].into_iter());
+            }
+            // A round that omits the path does not change it.
+            tracker.record_round(&PEERS, [probe(3, '.')].into_iter());
+
+            tracker.is_doubtful(NodeId(2), state, is_suspected)
+        };
+
+        assert!(!is_doubtful(".", PeerState::InService, false));
+        assert!(is_doubtful(".", PeerState::Unhealthy, true));
+        assert!(is_doubtful(".x", PeerState::InService, false));
+        assert!(is_doubtful("xxx..", PeerState::InService, false), "it is still reported");
+        assert!(!is_doubtful("xxx...", PeerState::InService, false));
+        assert!(!is_doubtful(".dd", PeerState::Unhealthy, true));
+        assert!(is_doubtful(".dd", PeerState::Unhealthy, false), "it is back");
     }
 }

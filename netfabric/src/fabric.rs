@@ -16,6 +16,7 @@ use tokio::time::Instant;
 mod backoff;
 mod pass;
 mod reset;
+mod sweeps;
 
 use crate::action::Report;
 use crate::desired::Desired;
@@ -176,6 +177,7 @@ struct Worker {
     external_changes: Vec<String>,
     drift_backoff: Backoff,
     retry_backoff: Backoff,
+    sweeps: sweeps::Sweeps,
 }
 
 #[expect(clippy::disallowed_methods, reason = "driver: schedules checks for external changes")]
@@ -215,14 +217,17 @@ impl Worker {
             external_changes: Vec::new(),
             drift_backoff: Backoff::new(MAX_DRIFT_BACKOFF),
             retry_backoff: Backoff::new(MAX_RETRY_BACKOFF),
+            sweeps: sweeps::Sweeps::default(),
         })
     }
 
     fn run(&mut self, mut inbox: UnboundedReceiver<Command>, drift: &Notify) {
         // Request a pass only once, until it happens.
         let mut pass_requested = false;
+        let mut last_desired = None;
         loop {
             let due = if pass_requested { None } else { self.next_pass_due() };
+            let due = due.into_iter().chain(self.sweeps.due()).min();
             let backoff = async {
                 match due {
                     Some(due) => tokio::time::sleep_until(due).await,
@@ -248,6 +253,7 @@ impl Worker {
                 Some(Some(Command::Reconcile { desired, full, reply })) => {
                     let report = self.reconcile(&desired, full);
                     pass_requested = false;
+                    last_desired = Some(desired);
                     let _ = reply.send(report);
                 }
                 Some(Some(Command::Reset { reply })) => {
@@ -257,6 +263,12 @@ impl Worker {
                     let _ = reply.send(self.check(&desired));
                 }
                 None => self.process_notifications(),
+            }
+
+            if let Some(action) = self.sweeps.take_due(now())
+                && let Some(desired) = &last_desired
+            {
+                self.sweep(&action, desired);
             }
 
             if !pass_requested && self.next_pass_due().is_some_and(|due| due <= now()) {

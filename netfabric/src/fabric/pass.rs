@@ -152,6 +152,11 @@ impl Worker {
                 continue;
             }
 
+            if self.sweeps.postpone(now(), &step.action) {
+                observed.absorb(&step.action);
+                continue;
+            }
+
             match self.apply_action(&step.action, desired, &report.node_port_addresses) {
                 Ok(()) => {
                     tracing::debug!(subject = %step.subject, action = ?step.action, "network changed");
@@ -173,6 +178,15 @@ impl Worker {
         }
 
         is_cache_valid
+    }
+
+    /// Runs a postponed deletion of connections. After a failure, the next pass finds them again.
+    pub(super) fn sweep(&mut self, action: &Action, desired: &Desired) {
+        let addresses = self.observed.as_ref().map(|observed| observed.node_port_addresses(desired));
+        if let Err(error) = self.apply_action(action, desired, &addresses.unwrap_or_default()) {
+            tracing::warn!(%error, "network change failed");
+            self.retry_backoff.trigger();
+        }
     }
 
     fn apply_action(

@@ -38,7 +38,8 @@ pub const SETS: &[&str] = &[
     "set port_empty { type inet_proto . inet_service; }",
     "map vip_sticky { type ipv4_addr . inet_proto . inet_service : verdict; }",
     "map port_sticky { type inet_proto . inet_service : verdict; }",
-    "set clients { type ipv4_addr . mark; flags dynamic, timeout; size 65535; }",
+    // By default, the kernel would search all its buckets for expired entries every second, even if it is empty.
+    "set clients { type ipv4_addr . mark; flags dynamic, timeout; size 65535; gc-interval 10s; }",
     "map homes { type ipv4_addr : verdict; }",
     "set balanced { type ipv4_addr; }",
     "counter strangers { }",
@@ -84,6 +85,10 @@ pub fn chains(desired: &Desired, host: HostTraits) -> Vec<Chain> {
             "guard",
             "type filter hook prerouting priority raw; policy accept;",
             [
+                overlay_shortcut(desired, "notrack accept")
+                    .into_iter()
+                    .filter(|_| !host.tracks_overlay)
+                    .collect(),
                 guard(desired),
                 untracked_overlay_rules(desired, host, "saddr", "daddr"),
                 untracked_dns_rules(local_dns, &local_server_verdict),
@@ -292,6 +297,22 @@ fn jump_services() -> Vec<String> {
     rules
 }
 
+/// Ends a chain early for a peer's VXLAN packet, which none of its other rules would match. Without tunnel offload, one
+/// write of a pod arrives as dozens of these.
+fn overlay_shortcut(desired: &Desired, verdict: &str) -> Option<String> {
+    let address = unambiguous_address(desired)?;
+    let port = desired.vxlan_port;
+
+    Some(format!(r#"udp dport {port} ip daddr {address} ip saddr @peers iifname != "sk*" {verdict}"#))
+}
+
+/// The node's own address, unless it lies in a range that has rules of its own.
+fn unambiguous_address(desired: &Desired) -> Option<Ipv4Addr> {
+    let mut ranges = desired.networks.iter().map(|network| network.cidr).chain([desired.service_cidr]);
+    own_address(desired)
+        .filter(|address| !address.is_loopback() && !ranges.any(|range| range.contains(*address)))
+}
+
 /// Drops spoofed sources before connection tracking sees them.
 fn guard(desired: &Desired) -> Vec<String> {
     let mut rules = vec![
@@ -320,8 +341,11 @@ fn enter(desired: &Desired) -> Vec<String> {
     let pod_ranges = (!desired.networks.is_empty()).then(|| cidr_set(&desired.networks));
     let closed_ranges =
         pod_ranges.into_iter().chain([desired.service_cidr.to_string(), "127.0.0.0/8".into()]);
-    internal_links
+
+    let shortcut = unambiguous_address(desired).map(|address| format!("ip daddr {address} accept"));
+    shortcut
         .into_iter()
+        .chain(internal_links)
         .chain(closed_ranges.map(|range| format!("ip daddr {range} goto outsider")))
         .collect()
 }
@@ -403,13 +427,14 @@ fn untracked_dns_rules(local_dns: Option<Ipv4Addr>, query_verdict: &str) -> Vec<
 
 fn arrive(desired: &Desired, local_dns: Option<Ipv4Addr>) -> Vec<String> {
     let port = desired.vxlan_port;
-    let mut rules = vec![
+    let mut rules = Vec::from_iter(overlay_shortcut(desired, "accept"));
+    rules.extend([
         format!(
             "udp dport {port} ip saddr != @peers{} counter name strangers drop",
             tunnels::not_from_tunnel(desired)
         ),
         format!("udp dport {port} meta nfproto ipv6 counter name strangers drop"),
-    ];
+    ]);
 
     rules.extend(isolation_jump(&desired.networks));
     rules.push(unserved_jump(desired.service_cidr, local_dns));

@@ -31,10 +31,12 @@ pub fn chains(desired: &Desired, socket_match: &str) -> Vec<Chain> {
     listening_rules.push(format!("{socket_match}notrack"));
     listening_rules.extend(rewrite("", "dport", port, PORT));
 
+    // Every packet of the node passes here, and few are queries.
+    let mut input_rules = vec![format!("th dport != {PORT} th dport != {port} accept")];
+
     // A direct query would evade the policies for port 53.
     let to_server = format!("ip daddr {servers} ");
-    let mut input_rules =
-        Vec::from(PROTOCOLS.map(|protocol| format!("{to_server}{protocol} dport {port} drop")));
+    input_rules.extend(PROTOCOLS.map(|protocol| format!("{to_server}{protocol} dport {port} drop")));
     input_rules.extend(rewrite(&to_server, "dport", PORT, port));
 
     if !desired.networks.is_empty() {

@@ -53,6 +53,7 @@ pub use client::ShimError;
 pub use container::{StartError, StopError};
 pub use deleted::{DeletedPod, LogRetention};
 pub use exec::{ExecEnd, ExecError, ExecSession};
+pub use executable::sealed_copy;
 pub use file_system::jobs::{FileMetadata, FileOperation};
 pub use file_system::{FileSystem, FileSystemError, Interrupt};
 pub use lifecycle::LimitError;
@@ -167,7 +168,7 @@ pub(crate) struct Inner {
     pods: Mutex<BTreeMap<PodUid, Arc<Pod>>>,
     deleted: deleted::Index,
     /// Signals that a log has appeared or gone.
-    logs_changed: Arc<tokio::sync::Notify>,
+    logs_changed: Arc<log_links::ChangedLogs>,
     tmpfs: tmpfs::Volumes,
     deadlines: Mutex<guard::Deadlines>,
     events: mpsc::UnboundedSender<Event>,
@@ -343,7 +344,7 @@ impl Inner {
 
     pub fn forget_pod(&self, uid: &PodUid) {
         self.pods.lock().remove(uid);
-        self.logs_changed.notify_one();
+        log_links::record_change(self, uid);
     }
 
     /// Sends an event to the agent. It is dropped if the agent is shutting down and has closed its receiver.

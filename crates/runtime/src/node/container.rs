@@ -95,7 +95,7 @@ impl Runtime {
         pod.set_container(ContainerState { name: name.clone(), attempt, image, image_name, status });
 
         let result = create_and_start(&self.inner, &pod, uid, &spec).await;
-        self.inner.logs_changed.notify_one();
+        super::log_links::record_change(&self.inner, uid);
 
         match result {
             Ok(started) => {

@@ -9,7 +9,7 @@
 //! pod, and a mount on /var/log/pods itself would hide a kubelet's files. An upgrade exchanges a pod's `logs`
 //! directory for a link in one rename, so its shim keeps writing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, symlink};
@@ -19,10 +19,12 @@ use std::time::Duration;
 
 use images::{Digest, files};
 use nix::mount::MsFlags;
+use parking_lot::Mutex;
+use portable::clock;
 use tokio::sync::{Notify, oneshot};
 
 use super::{Inner, blocking, log_store, mounts};
-use crate::ids::ContainerName;
+use crate::ids::{ContainerName, PodUid};
 use crate::paths::Paths;
 use crate::spec::PodSpec;
 use crate::state::PodState;
@@ -43,6 +45,28 @@ const FIRST_PASS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Targets by the link's path, which is relative to /var/log.
 type Links = BTreeMap<PathBuf, PathBuf>;
+/// The links that earlier passes wanted.
+type Published = BTreeMap<PodUid, Links>;
+
+/// The pods whose links a pass updates.
+enum Scope {
+    All,
+    Pods(BTreeSet<PodUid>),
+}
+
+/// The pods that have a new log or were removed since the last pass.
+#[derive(Debug, Default)]
+pub(super) struct ChangedLogs {
+    pods: Mutex<BTreeSet<PodUid>>,
+    signal: Notify,
+}
+
+pub(super) fn record_change(inner: &Inner, uid: &PodUid) {
+    if inner.config.var_log.is_some() {
+        inner.logs_changed.pods.lock().insert(uid.clone());
+        inner.logs_changed.signal.notify_one();
+    }
+}
 
 /// Moves the adopted pods' logs into the store, and starts to maintain the links if they are enabled.
 pub(super) async fn start(inner: &Arc<Inner>) {
@@ -73,20 +97,35 @@ fn prepare_store(inner: &Inner) {
 /// Drops `first_pass` when that has ended.
 async fn maintain(
     inner: Weak<Inner>,
-    changed: Arc<Notify>,
+    changed: Arc<ChangedLogs>,
     var_log: PathBuf,
     first_pass: oneshot::Sender<()>,
 ) {
     let mut first_pass = Some(first_pass);
     let mut was_failing = false;
+    let mut published = Published::default();
+    let mut repair_due = clock::monotonic();
 
     while let Some(inner) = inner.upgrade() {
+        let changed_pods = std::mem::take(&mut *changed.pods.lock());
+        let is_repair = was_failing || clock::monotonic() >= repair_due;
+        if is_repair {
+            repair_due = clock::monotonic() + REPAIR_INTERVAL;
+        }
+
         let paths = inner.paths.clone();
-        let pods: Vec<PodState> = inner.all_pods().iter().map(|pod| pod.state()).collect();
+        let pods = if is_repair {
+            inner.all_pods()
+        } else {
+            changed_pods.iter().filter_map(|uid| inner.find_pod(uid)).collect()
+        };
+        let pods: Vec<PodState> = pods.into_iter().map(|pod| pod.state()).collect();
         drop(inner);
 
         let directory = var_log.clone();
-        let result = blocking(move || publish(&directory, &paths, &pods)).await;
+        let scope = if is_repair { Scope::All } else { Scope::Pods(changed_pods) };
+        let previous = std::mem::take(&mut published);
+        let result = blocking(move || publish(&directory, &paths, previous, scope, &pods)).await;
         drop(first_pass.take());
 
         if let Err(error) = &result
@@ -96,30 +135,59 @@ async fn maintain(
             tracing::warn!(%path, %error, "cannot link the pods' logs, so log collectors may miss them; pods and 'skein logs' are not affected");
         }
         was_failing = result.is_err();
+        published = result.unwrap_or_default();
 
-        let _ = tokio::time::timeout(REPAIR_INTERVAL, changed.notified()).await;
+        let _ = tokio::time::timeout_at(repair_due.into(), changed.signal.notified()).await;
     }
 }
 
-fn publish(var_log: &Path, paths: &Paths, pods: &[PodState]) -> io::Result<()> {
-    let mut links = Links::new();
-    for pod in pods {
-        // The kubelet also keeps the link of a container's previous run.
-        let attempts = pod.containers.iter().flat_map(|container| {
-            (container.attempt.saturating_sub(1)..=container.attempt)
-                .map(|attempt| (&container.name, attempt))
-        });
-
-        let stored = log_store::of_pod(paths, &pod.spec.uid);
-        let logs = attempts.filter(|(name, attempt)| stored.join(log_file(name, *attempt)).exists());
-        if stored.is_dir() {
-            links.extend(links_of_pod(&pod.spec, logs));
-        }
-    }
-
+/// `pods` are those of the scope that still exist.
+fn publish(
+    var_log: &Path,
+    paths: &Paths,
+    mut published: Published,
+    scope: Scope,
+    pods: &[PodState],
+) -> io::Result<Published> {
     create_directories(var_log, paths)?;
     mount_store(var_log, paths)?;
-    set_links(var_log, links)
+
+    let present = match scope {
+        Scope::All => {
+            published.clear();
+            own_links(var_log)?
+        }
+        Scope::Pods(uids) => {
+            let links = uids.iter().filter_map(|uid| published.remove(uid)).flatten();
+            // Another program may have removed a link, or have had its name.
+            links
+                .filter(|(link, target)| {
+                    fs::read_link(var_log.join(link)).is_ok_and(|found| found == *target)
+                })
+                .collect()
+        }
+    };
+
+    let mut wanted = Links::new();
+    for pod in pods {
+        let links = wanted_links(paths, pod);
+        wanted.extend(links.clone());
+        published.insert(pod.spec.uid.clone(), links);
+    }
+
+    replace_links(var_log, present, wanted)?;
+    Ok(published)
+}
+
+fn wanted_links(paths: &Paths, pod: &PodState) -> Links {
+    // The kubelet also keeps the link of a container's previous run.
+    let attempts = pod.containers.iter().flat_map(|container| {
+        (container.attempt.saturating_sub(1)..=container.attempt).map(|attempt| (&container.name, attempt))
+    });
+
+    let stored = log_store::of_pod(paths, &pod.spec.uid);
+    let logs = attempts.filter(|(name, attempt)| stored.join(log_file(name, *attempt)).exists());
+    if stored.is_dir() { links_of_pod(&pod.spec, logs) } else { Links::new() }
 }
 
 fn log_file(container: &ContainerName, attempt: u32) -> String {
@@ -213,8 +281,12 @@ fn own_links(var_log: &Path) -> io::Result<Links> {
 }
 
 /// Leaves exactly these links of skein's.
-fn set_links(var_log: &Path, mut missing: Links) -> io::Result<()> {
-    for (link, target) in own_links(var_log)? {
+fn set_links(var_log: &Path, wanted: Links) -> io::Result<()> {
+    replace_links(var_log, own_links(var_log)?, wanted)
+}
+
+fn replace_links(var_log: &Path, present: Links, mut missing: Links) -> io::Result<()> {
+    for (link, target) in present {
         if missing.get(&link) == Some(&target) {
             missing.remove(&link);
         } else {
@@ -260,7 +332,6 @@ pub fn remove_log_links(var_log: &Path, data: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::PodUid;
 
     fn links(name: &str) -> Links {
         let pod = PodSpec::new(PodUid::new("u-1").unwrap(), "shop", name);

@@ -142,6 +142,11 @@ impl Report {
         }
     }
 
+    /// Whether both are counted in one Event, which a transaction can write only once.
+    pub fn is_same(&self, other: &Report) -> bool {
+        self.namespace == other.namespace && self.name == other.name
+    }
+
     /// Makes it part of another write. `source` is the name of this node.
     pub fn add_to_transaction(
         &self,

@@ -14,12 +14,12 @@ use agent_cluster::clock::{self, spawn, spawn_in_span};
 use agent_cluster::cluster::Cluster;
 use agent_cluster::events::Report;
 use agent_cluster::keyring::trust::{self, Trust};
-use agent_cluster::store::{Store, TransactError};
+use agent_cluster::store::{Store, TransactError, TransactionBuilder};
 use agent_members::members::clock_check;
 use agent_objects::objects::{Objects, WriteOptions};
 use control::explanation::Explanation;
 use control::{Batch, BatchResult, Control, EventRecord, Now};
-use raft_store::{Epoch, Revision, View};
+use raft_store::{Epoch, Revision, Transaction, View};
 use tokio::sync::{mpsc, watch};
 use tracing::{Level, debug, debug_span, info, warn};
 
@@ -27,6 +27,8 @@ use tracing::{Level, debug, debug_span, info, warn};
 const EVENT_QUEUE_LEN: usize = 1_000;
 /// Maximum number of events in one write.
 const EVENT_BATCH_LEN: usize = 100;
+/// The events of every new pod. A write with these adds to the store anyway, so they do not keep it from a full one.
+const CREATION_REASONS: [&str; 2] = ["SuccessfulCreate", "Scheduled"];
 /// The longest sleep, within which a clock that was set is noticed.
 const MAX_SLEEP: Duration = Duration::from_secs(10);
 
@@ -203,12 +205,15 @@ impl Driver<'_> {
         let store = self.cluster.store.clone();
         let epoch = self.epoch;
         let sender = self.outcome_sender.clone();
+        let Batch { id, mut transaction, events, explanations } = batch;
+        let has_events = include_events(self.cluster, &mut transaction, &events);
+
         spawn_in_span(async move {
-            let Batch { id, transaction, events, explanations } = batch;
             let outcome = match store.transact(transaction, Some(epoch)).await {
                 Ok(revision) => {
                     log_applied(&explanations, &events);
-                    BatchOutcome::Completed(id, BatchResult::Applied(revision), events)
+                    let unwritten_events = if has_events { Vec::new() } else { events };
+                    BatchOutcome::Completed(id, BatchResult::Applied(revision), unwritten_events)
                 }
                 Err(TransactError::CompareFailed { key, .. }) => {
                     debug!(id, key = %String::from_utf8_lossy(&key.0), "controller write conflicted with another write");
@@ -288,14 +293,42 @@ fn qualified_name(object: &api::Object) -> String {
     }
 }
 
+fn report(event: &EventRecord) -> Report {
+    let new_report = if event.warning { Report::warning } else { Report::normal };
+    new_report(event.kind, &event.object, event.reason, &event.message).by_controller(event.kind)
+}
+
+/// Adds the events to a write that creates or places a few pods, which saves every node a sync. Returns whether it did.
+fn include_events(cluster: &Cluster, transaction: &mut Transaction, events: &[EventRecord]) -> bool {
+    let is_small = transaction.ops.len() + transaction.compares.len() + events.len() <= EVENT_BATCH_LEN;
+    if !is_small || !events.iter().any(|event| CREATION_REASONS.contains(&event.reason)) {
+        return false;
+    }
+
+    let view = cluster.store.view();
+    let reports: Vec<Report> = events.iter().map(report).collect();
+    let mut write = TransactionBuilder::new();
+    for (index, report) in reports.iter().enumerate() {
+        if reports[..index].iter().any(|earlier| earlier.is_same(report)) {
+            return false;
+        }
+        write = report.add_to_transaction(write, &view, cluster.name());
+    }
+
+    let write = write.build();
+    if transaction.weight() + write.weight() > raft_store::limits::COMMAND_BYTES / 2 {
+        return false;
+    }
+
+    transaction.compares.extend(write.compares);
+    transaction.ops.extend(write.ops);
+    true
+}
+
 /// Writes events in the background, so that they do not delay the changes that they report.
 async fn record_events(cluster: Arc<Cluster>, mut event_receiver: mpsc::Receiver<EventRecord>) {
     let mut events = Vec::new();
     while event_receiver.recv_many(&mut events, EVENT_BATCH_LEN).await > 0 {
-        let report = |event: EventRecord| {
-            let new_report = if event.warning { Report::warning } else { Report::normal };
-            new_report(event.kind, &event.object, event.reason, &event.message).by_controller(event.kind)
-        };
-        Report::send_all(events.drain(..).map(report).collect(), &cluster).await;
+        Report::send_all(events.drain(..).map(|event| report(&event)).collect(), &cluster).await;
     }
 }

@@ -30,6 +30,8 @@ const MANAGER: &str = "endpointslice-controller.k8s.io";
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 /// The maximum number of endpoints in a slice.
 const MAX_ENDPOINTS: usize = 100;
+/// With this many ready endpoints, a Service can do without a new one for a moment.
+const AMPLE_ENDPOINTS: usize = 10;
 
 type Slice<'a> = (&'a ObjectKey, &'a Cached);
 
@@ -47,6 +49,26 @@ struct DesiredSlice<'a> {
 }
 
 impl DesiredSlice<'_> {
+    /// The number of ready endpoints in the stored slice, if none of those changes.
+    fn unchanged_ready_count(&self) -> Option<usize> {
+        let stored = EndpointSlice::of(self.slice?.1.object());
+        if stored.ports().json().as_array() != Some(&self.ports) {
+            return None;
+        }
+
+        let mut count = 0;
+        for (position, stored) in stored.endpoints().enumerate() {
+            let desired = self.endpoints.get(position)?;
+            if stored.conditions().ready() == Some(true) {
+                if !desired.is_stored_as(stored) {
+                    return None;
+                }
+                count += 1;
+            }
+        }
+        Some(count)
+    }
+
     fn is_stored(&self, service: &Cached) -> bool {
         let Some((_, cached)) = self.slice else { return false };
         let stored = EndpointSlice::of(cached.object());
@@ -73,6 +95,12 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let pods = cx.cache.pods_with_labels(service.namespace(), selector);
     let mut desired_slices =
         assign_slices(group_by_ports(cx, service.object(), pods), managed_slices(cx, service));
+
+    let is_starting =
+        |pod: &PodInfo| !pod.is_ready() && !pod.is_terminated() && !pod.deleting && !pod.node.is_empty();
+    let mut pods = cx.cache.pods_with_labels(service.namespace(), selector);
+    let is_scaling_up = only_adds_capacity(service.object(), &desired_slices)
+        && pods.any(|(_, cached)| cached.pod.as_ref().is_some_and(is_starting));
 
     // Empty slices come last, so an endpoint that moves is briefly in both slices rather than in neither.
     desired_slices.sort_by_key(|desired| desired.endpoints.is_empty());
@@ -102,7 +130,22 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
         }
     }
 
+    // Every node rewrites its rules for each write. The last pod's endpoint does not wait.
+    step.can_wait = is_scaling_up && !step.writes.is_empty();
     step
+}
+
+/// Whether the Service has enough ready endpoints, keeps all of them, and has no clients that need a particular new one.
+fn only_adds_capacity(service: &Object, slices: &[DesiredSlice<'_>]) -> bool {
+    let spec = Service::of(service).spec();
+    let is_local =
+        [spec.internal_traffic_policy(), spec.external_traffic_policy()].contains(&TrafficPolicy::Local);
+    if spec.cluster_ip() == "None" || is_local {
+        return false;
+    }
+
+    let ready_count: Option<usize> = slices.iter().map(DesiredSlice::unchanged_ready_count).sum();
+    ready_count.is_some_and(|count| count >= AMPLE_ENDPOINTS)
 }
 
 /// An endpoint's conditions. A terminating pod is ready only if the Service publishes unready addresses.

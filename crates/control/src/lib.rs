@@ -105,6 +105,8 @@ const MAX_CLOCK_DRIFT_MS: u64 = 1_000;
 
 /// Milliseconds between two compactions of the cache. A tree that is read at least this often stays decoded.
 const COMPACTION_INTERVAL_MS: u64 = 20_000;
+/// How long writes that can wait are held back.
+const HOLD_MS: u64 = 1_000;
 
 /// The controllers and the scheduler of one leader term.
 pub struct Control {
@@ -116,6 +118,8 @@ pub struct Control {
     blocked_work: Queue,
     /// Deadlines in monotonic milliseconds.
     timers: BTreeSet<(u64, Work)>,
+    /// Until when the writes of a step that [can wait](Step::can_wait) are held back.
+    held_until: BTreeMap<Work, u64>,
     /// The offset of the wall clock from the monotonic clock when the timers were set.
     clock_offset: i64,
     pending_writes: InFlight,
@@ -158,6 +162,7 @@ impl Control {
             work_queue: WorkQueue::default(),
             blocked_work: Queue::new(),
             timers: BTreeSet::new(),
+            held_until: BTreeMap::new(),
             clock_offset: 0,
             pending_writes: InFlight::default(),
             releases: Releases::default(),
@@ -278,6 +283,8 @@ impl Control {
                 has_run_throttled |= self.apply_step(step, &work, now, &mut draft) && is_throttled_work;
             }
         }
+
+        self.held_until.retain(|_, until| *until > now.millis);
 
         let batches = self.pending_writes.submit(draft);
         if has_run_throttled {
@@ -410,6 +417,14 @@ impl Control {
     fn apply_step(&mut self, mut step: Step, work: &Work, now: Now, draft: &mut Draft) -> bool {
         if let Some(at) = step.wake {
             self.timers.insert((to_monotonic_millis(now, at), work.clone()));
+        }
+
+        if step.can_wait && !self.is_simulation {
+            let until = *self.held_until.entry(work.clone()).or_insert(now.millis + HOLD_MS);
+            if now.millis < until {
+                self.timers.insert((until, work.clone()));
+                return false;
+            }
         }
 
         self.work_queue.set_throttled(work, !step.has_capacity());

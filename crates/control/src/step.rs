@@ -169,6 +169,8 @@ pub struct Step {
     pub wake: Option<Timestamp>,
     /// There is more to do: reconcile again after the other queued work.
     pub requeue: bool,
+    /// Its writes are not urgent, and more will follow soon. They are combined for a moment.
+    pub can_wait: bool,
     /// The size of the writes.
     pub write_size: usize,
     pub admission: Notes,

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use raft_store::{Entry, Epoch, Revision};
+use raft_store::{Entry, Epoch, Revision, View};
 
 use super::{Store, TransactError, TransactionBuilder};
 use crate::clock;
@@ -85,7 +85,18 @@ impl Store {
         &self,
         key: &str,
         epoch: Option<Epoch>,
+        change: impl FnMut(Option<&Entry>) -> Option<Vec<u8>>,
+    ) -> Result<Option<Revision>, TransactError> {
+        self.update_with(key, epoch, change, |write, _| write).await
+    }
+
+    /// Like [`Store::update`]. `extend` adds other keys to each attempt's transaction.
+    pub async fn update_with(
+        &self,
+        key: &str,
+        epoch: Option<Epoch>,
         mut change: impl FnMut(Option<&Entry>) -> Option<Vec<u8>>,
+        extend: impl Fn(TransactionBuilder, &View) -> TransactionBuilder,
     ) -> Result<Option<Revision>, TransactError> {
         let mut attempts = Attempts::default();
         loop {
@@ -96,7 +107,7 @@ impl Store {
             let Some(value) = change(entry) else { return Ok(None) };
             let write = TransactionBuilder::new().expect_unchanged(key, entry).put(key, value);
 
-            match self.transact(write.build(), epoch).await {
+            match self.transact(extend(write, &view).build(), epoch).await {
                 Err(TransactError::CompareFailed { actual, .. }) if attempts.has_next() => {
                     self.catch_up(actual).await;
                 }

@@ -8,6 +8,7 @@ mod admission;
 mod docker_style;
 mod enforcement;
 mod error;
+mod first_status;
 mod health;
 mod hooks;
 mod launch;
@@ -85,6 +86,9 @@ pub struct PodTask {
     /// The last object seen: a pod whose object is gone still has a name for messages.
     last_pod: Option<Object>,
     waiting: BTreeMap<String, Waiting>,
+    first_status: first_status::FirstStatus,
+    /// They are written with the next status.
+    unsent_events: Vec<Report>,
     /// The last reported failure to create the sandbox.
     sandbox_failure: Option<String>,
     /// When each container's failure to start was last reported.
@@ -155,6 +159,8 @@ impl PodTask {
             logged_failures: BTreeMap::new(),
             last_pod: None,
             waiting: BTreeMap::new(),
+            first_status: Default::default(),
+            unsent_events: Vec::new(),
             sandbox_failure: None,
             reported_at: BTreeMap::new(),
             backing_off: BTreeMap::new(),
@@ -344,6 +350,11 @@ impl PodTask {
     async fn maintain(&mut self, pod: &Object, state: Option<&PodState>, facts: &ObservedPod) {
         self.apply_sizes(pod, state).await;
         self.report_status(pod, state).await;
+        // Those for which no status was written.
+        for event in self.unsent_events.drain(..) {
+            event.send_in_background(&self.cluster);
+        }
+
         self.report_back_off(pod, facts);
         self.sync_networks(pod, state).await;
         self.apply_updated_limits(pod, state).await;

@@ -320,3 +320,32 @@ fn published_address_is_ready_until_its_pod_ends() {
     fixture.settle();
     assert_eq!(ready_endpoint_count(&fixture), 0);
 }
+
+#[test]
+fn additions_to_a_large_service_are_combined_while_more_pods_start() {
+    let mut fixture = Fixture::new(&["a", "b"]);
+    create_service(&mut fixture, json!({"port": 80}));
+    fixture.create_deployment("web", 15);
+    fixture.settle();
+
+    let pods = fixture.active_pods();
+    let set_ready = |fixture: &mut Fixture, index: usize, is_ready| {
+        let pod = fixture.get("Pod", pods[index].name()).unwrap();
+        fixture.set_pod_status(&pod, "Running", is_ready);
+        fixture.settle();
+        ready_endpoint_count(fixture)
+    };
+
+    for index in 0..12 {
+        assert_eq!(set_ready(&mut fixture, index, true), (index + 1).min(10));
+    }
+    fixture.advance(1);
+    fixture.settle();
+    assert_eq!(ready_endpoint_count(&fixture), 12);
+
+    assert_eq!(set_ready(&mut fixture, 0, false), 11, "a removal never waits");
+    for index in 12..15 {
+        assert_eq!(set_ready(&mut fixture, index, true), 11);
+    }
+    assert_eq!(set_ready(&mut fixture, 0, true), 15, "nor does the last pod");
+}

@@ -10,7 +10,7 @@ use agent_cores::pods::fields;
 use agent_objects::objects::guards::pod_security;
 use api::containers::process::Process;
 use api::stacks::task::Task;
-use api::typed::{Pod, PodTemplateSpec};
+use api::typed::{Pod, PodTemplateSpec, RestartPolicy};
 use api::{Object, containers};
 use runtime::ids::{ContainerName, PodUid};
 use runtime::spec::ContainerSpec;
@@ -28,6 +28,8 @@ use crate::pods::{PodHost, claims, spec};
 
 /// How long a container's output is held for the client that started it.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
+/// A Job's container that exits within this time is never reported as running, which saves two writes.
+const BRIEF_RUN: Duration = Duration::from_millis(50);
 /// Attempts whose failure is not reported, while the new claim of a Docker-style container gets its volume.
 const QUIET_VOLUME_ATTEMPTS: u32 = 5;
 /// The same for a device, which a container that has just been removed may still have.
@@ -58,6 +60,8 @@ pub(super) struct Launch {
     /// How often in a row the start has failed, and why it did last.
     pub(super) failures: u32,
     pub(super) last_reason: Option<Reason>,
+    /// To be written together with the status that shows the start.
+    pub(super) started_event: Option<Report>,
 }
 
 impl Launch {
@@ -83,7 +87,18 @@ impl Launch {
         }
         drop(slot);
 
-        let Some(hook) = &self.post_start else { return Outcome::Started };
+        let event =
+            Report::normal(Pod::KIND, &self.pod, "Started", &format!("Started container {}", self.name));
+        let Some(hook) = &self.post_start else {
+            self.started_event = Some(event);
+            if self.may_exit_at_once() {
+                // The container's exit cancels its start.
+                let _ = tokio::time::timeout(BRIEF_RUN, cancelled.wait_for(|cancelled| *cancelled)).await;
+            }
+            return Outcome::Started;
+        };
+
+        event.send_in_background(&self.host.cluster);
         tokio::select! {
             biased;
             _ = cancelled.wait_for(|cancelled| *cancelled) => Outcome::Abandoned,
@@ -91,6 +106,13 @@ impl Launch {
                 if succeeded { Outcome::Started } else { Outcome::Abandoned }
             }
         }
+    }
+
+    fn may_exit_at_once(&self) -> bool {
+        let spec = Pod::of(&self.pod).spec();
+        let is_of_job = self.pod.meta().owner_references().any(|owner| owner.kind() == "Job");
+
+        is_of_job && spec.restart_policy() == RestartPolicy::Never && spec.containers().count() == 1
     }
 
     /// Removes an attempt that a previous agent created only partly.
@@ -207,8 +229,6 @@ impl Launch {
             self.release_output_soon(name, attempt);
         }
 
-        let message = format!("Started container {}", self.name);
-        Report::normal(Pod::KIND, &self.pod, "Started", &message).send_in_background(cluster);
         Ok(())
     }
 

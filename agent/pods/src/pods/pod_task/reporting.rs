@@ -9,7 +9,7 @@ use agent_cluster::store::{TransactError, read_object};
 use agent_cores::pods::plan::{self, ObservedPod};
 use api::typed::{Pod, PodPhase};
 use api::{Object, containers, keys};
-use raft_store::Entry;
+use raft_store::{Entry, View};
 use runtime::state::PodState;
 use serde_json::Value;
 use tracing::{debug, warn};
@@ -88,9 +88,17 @@ impl PodTask {
         if Pod::of(pod).has_ended() && status::shows_all_terminated(pod, containers) {
             return;
         }
-        if *Pod::of(pod).status().json() == self.status(pod, state) {
+
+        let status = self.status(pod, state);
+        if *Pod::of(pod).status().json() == status {
             return;
         }
+
+        let is_setting_up = containers.is_empty() && self.waiting.is_empty() && self.failures == 0;
+        if is_setting_up && self.first_status.postpone(&self.cluster, pod, status) {
+            return;
+        }
+
         if let Err(error) = self.write_status(pod, state).await {
             warn!(pod = pod.name(), %error, "cannot write the pod's status; retrying on its next change");
             // The next pass retries the write.
@@ -122,11 +130,12 @@ impl PodTask {
             is_clock_trusted: clock::verdict() == Verdict::Trusted,
         };
 
-        self.with_networks(pod, status::of(pod, &observed))
+        let status = status::of(&self.first_status.as_if_written(pod), &observed);
+        self.with_networks(pod, status)
     }
 
     /// Marks the pod as failed. Its containers are stopped next.
-    pub(super) async fn mark_failed(&self, pod: &Object, reason: &str, message: &str) {
+    pub(super) async fn mark_failed(&mut self, pod: &Object, reason: &str, message: &str) {
         debug!(reason, "marking the pod as failed: {message}");
 
         let mut failed_pod = pod.clone();
@@ -147,7 +156,9 @@ impl PodTask {
     }
 
     /// Writes the status on top of the stored conditions, which others may have changed since `pod` was read.
-    async fn write_status(&self, pod: &Object, state: Option<&PodState>) -> Result<(), ActionError> {
+    async fn write_status(&mut self, pod: &Object, state: Option<&PodState>) -> Result<(), ActionError> {
+        self.first_status.cancel();
+
         let mut pod = pod.clone();
         let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
         let with_status = |entry: Option<&Entry>| {
@@ -168,8 +179,15 @@ impl PodTask {
             Some(current.to_vec())
         };
 
-        match self.cluster.store.update(&key, None, with_status).await {
+        let with_events = |write, view: &View| {
+            self.unsent_events
+                .iter()
+                .fold(write, |write, event| event.add_to_transaction(write, view, self.cluster.name()))
+        };
+
+        match self.cluster.store.update_with(&key, None, with_status, with_events).await {
             Ok(Some(revision)) => {
+                self.unsent_events.clear();
                 let _ = self.cluster.store.view_at_least(revision).await;
                 Ok(())
             }

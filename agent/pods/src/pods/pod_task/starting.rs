@@ -182,11 +182,13 @@ impl PodTask {
             post_start: self.hook(pod, name, HookKind::PostStart),
             failures,
             last_reason: self.waiting.get(name).map(|waiting| waiting.reason),
+            started_event: None,
         }
     }
 
     pub(super) async fn finish_start(&mut self, result: StartResult) {
-        let StartResult { launch: Launch { pod, name, puller, .. }, outcome } = result;
+        let StartResult { launch: Launch { pod, name, puller, started_event, .. }, outcome } = result;
+        self.unsent_events.extend(started_event);
         self.starts.pullers.insert(name.clone(), puller);
 
         let Some(start) = self.starts.in_flight.remove(&name) else { return };

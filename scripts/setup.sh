@@ -17,7 +17,7 @@
 #   bench-swarm     Debian 13's Docker daemon, unpacked into .cache
 #   bench-volumes   rsync and OpenSSH
 #   bench-backups   restic and rsync
-#   bench-net       iperf3, dnsperf, unbound, wrk and nginx
+#   bench-net       iperf3, ethtool, dnsperf, unbound, wrk and nginx
 #   package         cargo-deb, rpmbuild and the static C libraries
 #   amd64, arm64    a cross toolchain for that architecture, unless it is this machine's
 #   vm, vm-arm64    QEMU

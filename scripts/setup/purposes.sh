@@ -213,7 +213,7 @@ needs_of() {
         bench-net)
             needs_of_tests
             local program
-            for program in iperf3 dnsperf unbound nginx wrk; do need_program $program; done
+            for program in iperf3 ethtool dnsperf unbound nginx wrk; do need_program $program; done
             ;;
         package) needs_of_package ;;
         amd64 | arm64) needs_of_cross_build "$1" ;;

@@ -14,8 +14,10 @@ mod idle;
 mod ingress;
 mod large;
 mod network;
+mod overlay;
 mod overload;
-mod processes;
+mod pod_cost;
+pub mod processes;
 mod rates;
 mod registry;
 mod simulation;
@@ -46,6 +48,8 @@ const STANDALONE_BENCHMARKS: &[(&str, Benchmark)] = &[
     ("crowd", |config| idle::measure_busy_crowd(&config.directory)),
     ("compose", compose::compare_with_docker),
     ("swarm", swarm::compare),
+    ("pod-cost", pod_cost::run),
+    ("overlay", overlay::run),
     ("distant", distant::run),
     ("changes", changes::run),
     ("backups", backups::run),
@@ -67,14 +71,16 @@ pub const HELP: &str = "Benchmarks:
   crowd      like busy, with ten hosts; runs only when named
   distant    false failures in ten minutes at 80 ms round trips and 1 % loss, and failover; runs only when named
   compose    'compose up -d' and 'down' of ten services, compared with dockerd; runs only when named
-  swarm      deploy, scale, update, failover and memory, compared with Docker's swarm mode; runs only when named
+  swarm      deploy, scale, update, a Job, failover and memory, compared with Docker's swarm mode; runs only when named
+  pod-cost   log entries and CPU time for one pod of a Job, on its node and on another; runs only when named
+  overlay    CPU time per GB between pods, compared with the bare link; runs only when named
   backups    how long a backup pauses PostgreSQL with 1 GB under pgbench, compared with rsync; runs only when named
   changes    CPU time per agent for one change in small and large clusters; runs only when named.
              After it: endpoints, ingresses, routes, policies or memory for those rows, and a NUMBER that divides the sizes
   fifty      fifty agents: time to form, idle cost and connections of a node, failover; runs only when named first.
              A NUMBER after it, from 6 to 120, is the number of agents
-  many-nodes 120 agents with a pod each and timeout factor 6, through the death of a tenth of them; runs only when named first.
-             A NUMBER after it, from 10, is the number of agents
+  many-nodes 120 agents with a pod each, through the death of a tenth of them; runs only when named first.
+             A NUMBER after it, from 10 to 250, is the number of agents. Above 120, the timeout factor is 6
   many-pods  2,000 running pods on 30 nodes, through the same; runs only when named first.
              A NUMBER after it, from 100, is the number of pods
   volumes    moving 5 GB and 100,000 files to another node, compared with rsync over SSH; runs only when named first.

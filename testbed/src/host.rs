@@ -193,12 +193,17 @@ impl Host {
             return Err(HostError::Down(self.name.clone()));
         }
         if mode == KillMode::Silent {
-            for port in self.ports() {
-                self.shared.switch.silence(&port)?;
-            }
+            self.shared.switch.silence(&self.ports())?;
         }
 
         guard.take().map_or(Ok(()), |running| self.kill_and_clean_up(running))
+    }
+
+    /// Kills the host without waiting. [`Host::shut_down`] must follow, and reports any error.
+    pub(crate) fn begin_shutdown(&self) {
+        if let Some(running) = self.lock().as_mut() {
+            let _ = running.init.kill();
+        }
     }
 
     /// Kills the host when the testbed shuts down. It is not an error if the host is already down.

@@ -34,7 +34,7 @@ const FIRST_HOST_OCTET: u8 = 11;
 /// The most nodes of a cluster that users create.
 pub(crate) const MAX_HOSTS: u8 = 80;
 /// Benchmarks may have more.
-const MAX_TESTBED_HOSTS: u8 = 120;
+const MAX_TESTBED_HOSTS: u8 = 250;
 
 static NEXT_RUN_NUMBER: AtomicU32 = AtomicU32::new(0);
 
@@ -239,6 +239,11 @@ impl Testbed {
 impl Drop for Testbed {
     /// Kills the hosts and deletes their data, unless `keep` is set. Logs are always kept.
     fn drop(&mut self) {
+        // Otherwise the remaining hosts would be busy with the deaths of the first.
+        for host in &self.hosts {
+            host.begin_shutdown();
+        }
+
         for host in &self.hosts {
             if let Err(error) = host.shut_down() {
                 tracing::warn!(host = host.name(), %error, "the host did not shut down cleanly");
@@ -261,7 +266,9 @@ impl Drop for Testbed {
 }
 
 fn host_address(index: u8) -> Ipv4Addr {
-    let last_octet = FIRST_HOST_OCTET + index;
-    // Skips .100, the address of the external network.
-    Ipv4Addr::new(10, 77, 0, if last_octet >= 100 { last_octet + 1 } else { last_octet })
+    let octets = (FIRST_HOST_OCTET..u8::MAX).chain(2..FIRST_HOST_OCTET);
+    let mut addresses =
+        octets.map(|octet| Ipv4Addr::new(10, 77, 0, octet)).filter(|address| *address != OUTSIDE_ADDRESS);
+
+    addresses.nth(index.into()).expect("the subnet has an address for each of MAX_TESTBED_HOSTS")
 }

@@ -36,7 +36,7 @@ pub use node::{
     Attached, Config, DeletedPod, DeviceMount, Events, ExecEnd, ExecError, ExecSession, FileMetadata,
     FileOperation, FileSystem, FileSystemError, Input, Interrupt, JOBS, LimitError, LogRetention, OciRuntime,
     OpenError, PrepareError, Runtime, Sandbox, SandboxError, ShimError, StartError, StopError, Terminal,
-    VolumeError, mount_points_below, mounts_of_device, remove_log_links,
+    VolumeError, mount_points_below, mounts_of_device, remove_log_links, sealed_copy,
 };
 pub use overlay::check_overlay;
 pub use shim::freezer::FreezeError;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use super::idle::agent_pid_on_machine;
-use super::processes::cpu_seconds;
+use super::processes::{WakeUps, cpu_seconds};
 use super::{BenchConfig, BenchError, Cluster, proc_kilobytes};
 use crate::formation::{DEFAULT_INIT, Formation};
 use crate::{Host, KillMode, Testbed, TestbedConfig, clock};
@@ -18,6 +18,7 @@ const IDLE_TIME: Duration = Duration::from_secs(60);
 /// One agent's counters and gauges at one time.
 struct Sample {
     cpu_seconds: f64,
+    wake_ups: WakeUps,
     sent_bytes: f64,
     sent_packets: f64,
     handshakes: f64,
@@ -40,6 +41,7 @@ pub fn run(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError>
     let testbed = Testbed::create(TestbedConfig::new("bench-fifty", count, &directory))?;
     let cluster = Cluster { testbed, image: String::new(), directory };
     pin_neighbours(cluster.testbed.hosts())?;
+    cluster.start_agents(cluster.testbed.hosts())?;
     measure_formation(&cluster, DEFAULT_INIT)?;
     measure_idle(&cluster)?;
     measure_failover(&cluster, "observer")?;
@@ -62,13 +64,9 @@ pub fn pin_neighbours(hosts: &[Host]) -> Result<(), BenchError> {
     Ok(())
 }
 
+/// The agents must be running.
 pub fn measure_formation(cluster: &Cluster, init: &[&str]) -> Result<(), BenchError> {
     let hosts = cluster.testbed.hosts();
-    for host in hosts {
-        host.start_agent()?;
-        cluster.wait_for_agent(host)?;
-    }
-
     let started_at = clock::now();
     cluster.init_and_join(hosts, init)?;
 
@@ -114,6 +112,7 @@ fn sample(cluster: &Cluster, index: usize) -> Result<Sample, BenchError> {
 
     Ok(Sample {
         cpu_seconds: cpu_seconds(pid),
+        wake_ups: WakeUps::of(pid),
         // After the eight receive columns come the transmitted bytes and packets.
         sent_bytes: number(&links, "eth0:", 8)?,
         sent_packets: number(&links, "eth0:", 9)?,
@@ -149,15 +148,15 @@ pub fn measure_idle(cluster: &Cluster) -> Result<(), BenchError> {
         let mean = |value: &dyn Fn(usize) -> f64| {
             nodes.iter().map(|node| value(*node)).sum::<f64>() / nodes.len() as f64
         };
+        let seconds = |node: usize| (after[node].taken_at - before[node].taken_at).as_secs_f64();
         let mean_rate = |counter: fn(&Sample) -> f64| {
-            mean(&|node| {
-                let elapsed = after[node].taken_at - before[node].taken_at;
-                (counter(&after[node]) - counter(&before[node])) / elapsed.as_secs_f64()
-            })
+            mean(&|node| (counter(&after[node]) - counter(&before[node])) / seconds(node))
         };
+        let wake_ups = mean(&|node| after[node].wake_ups.since(&before[node].wake_ups) / seconds(node));
 
         let figures = [
             format!("{:.2} % of a core", mean_rate(|sample| sample.cpu_seconds) * 100.0),
+            format!("{wake_ups:.1} wake-ups/s"),
             format!("{:.2} kB/s sent", mean_rate(|sample| sample.sent_bytes) / 1000.0),
             format!("{:.2} packets/s sent", mean_rate(|sample| sample.sent_packets)),
             format!("{:.2} handshakes/min", mean_rate(|sample| sample.handshakes) * 60.0),

@@ -3,20 +3,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::time::{Duration, Instant};
+use std::ops::RangeInclusive;
+use std::os::fd::AsRawFd;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use super::{BenchConfig, BenchError, Cluster, fifty, network, proc_kilobytes, processes, start};
-use crate::formation::DEFAULT_INIT;
+use crate::formation::{DEFAULT_INIT, Formation};
 use crate::testbed::limits::{Amounts, Limits};
+use crate::wire::Bind;
 use crate::{KillMode, Testbed, TestbedConfig, clock};
 
 const DEFAULT_NODES: usize = 120;
+const MAX_NODES: usize = 250;
 const DEFAULT_PODS: usize = 2_000;
 const MIN_NODES: usize = 10;
-/// With the default timeouts, about 80 agents saturate two cores and then suspect each other.
-const MANY_NODES_INIT: &[&str] = &["skein", "init", "--timeout-factor", "6"];
+/// For more than `DEFAULT_NODES`. Each change then keeps two cores busy for longer than the default timeouts.
+const SLOW_INIT: &[&str] = &["skein", "init", "--timeout-factor", "6"];
+/// Where the hosts see this process's file descriptors.
+const DESCRIPTORS: &str = "/opt/bench";
 /// Leaves room below a node's limit of 110 for the pods of the nodes that die.
 const PODS_PER_NODE: usize = 67;
 /// The replicas of one Deployment, each of which has a Service.
@@ -27,42 +33,70 @@ const TIMEOUT: Duration = Duration::from_secs(900);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub fn run_many_nodes(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError> {
-    let nodes = parse_count(arguments, DEFAULT_NODES, MIN_NODES)?;
-    let (cluster, limits) = form(config, nodes, MANY_NODES_INIT)?;
+    let nodes = parse_count(arguments, DEFAULT_NODES, MIN_NODES..=MAX_NODES)?;
+    let (cluster, limits) =
+        form(config, nodes, if nodes > DEFAULT_NODES { SLOW_INIT } else { DEFAULT_INIT })?;
 
     fifty::measure_idle(&cluster)?;
     run_through_failure(&cluster, &limits, config, nodes)
 }
 
 pub fn run_many_pods(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError> {
-    let pods = parse_count(arguments, DEFAULT_PODS, REPLICAS)?;
+    let pods = parse_count(arguments, DEFAULT_PODS, REPLICAS..=DEFAULT_PODS)?;
     let (cluster, limits) = form(config, pods.div_ceil(PODS_PER_NODE).max(MIN_NODES), DEFAULT_INIT)?;
 
     run_through_failure(&cluster, &limits, config, pods)
 }
 
-fn parse_count(arguments: &[String], default: usize, minimum: usize) -> Result<usize, BenchError> {
+fn parse_count(
+    arguments: &[String],
+    default: usize,
+    range: RangeInclusive<usize>,
+) -> Result<usize, BenchError> {
     let count = match arguments {
         [] => Some(default),
-        [number] => number.parse().ok().filter(|count| (minimum..=default).contains(count)),
+        [number] => number.parse().ok().filter(|count| range.contains(count)),
         _ => None,
     };
 
     count.ok_or_else(|| {
-        BenchError::Unknown(format!("{} (expected {minimum} to {default})", arguments.join(" ")))
+        BenchError::Unknown(format!(
+            "{} (expected {} to {})",
+            arguments.join(" "),
+            range.start(),
+            range.end()
+        ))
     })
 }
 
 fn form(config: &BenchConfig, nodes: usize, init: &[&str]) -> Result<(Cluster, Limits), BenchError> {
     let directory = config.directory.join("large");
-    let testbed = Testbed::create(TestbedConfig::new("bench-large", nodes, &directory))?;
+    let source = format!("/proc/{}/fd", std::process::id()).into();
+    let binds = vec![Bind { source, target: DESCRIPTORS.into(), writable: false }];
+    let testbed =
+        Testbed::create(TestbedConfig { binds, ..TestbedConfig::new("bench-large", nodes, &directory) })?;
     let limits = Limits::impose(&testbed, CAP_PERCENT)?;
     println!("the testbed is capped at {}", describe(limits.caps));
 
     let cluster = Cluster { testbed, image: config.image.clone(), directory };
     fifty::pin_neighbours(cluster.testbed.hosts())?;
+    start_agents(&cluster)?;
     fifty::measure_formation(&cluster, init)?;
     Ok((cluster, limits))
+}
+
+/// Starts all agents from one sealed binary. Otherwise each would keep its own copy in memory, which is more than it uses itself.
+fn start_agents(cluster: &Cluster) -> Result<(), BenchError> {
+    let skein = cluster.testbed.skein().ok_or(io::Error::other("no skein binary: set SKEIN_BIN"))?;
+    let binary = runtime::sealed_copy(skein)?;
+    let path = format!("{DESCRIPTORS}/{}", binary.as_raw_fd());
+
+    for host in cluster.testbed.hosts() {
+        let argv = [&path, "agent", "--cgroup-parent", &host.cgroup_parent()].map(String::from);
+        host.start_program_as_agent(argv.into(), false)?;
+        cluster.wait_for_agent(host)?;
+    }
+    Ok(())
 }
 
 fn describe(amounts: Amounts) -> String {
@@ -141,27 +175,42 @@ fn kill_a_tenth(cluster: &Cluster, pods: usize) -> Result<(), BenchError> {
     let (lost, spared): (Vec<_>, Vec<_>) =
         before.iter().partition(|(_, node)| dead_nodes.contains(node.as_str()));
 
-    let started_at = clock::now();
-    kill_at_once(cluster, &victims)?;
-
-    let report =
-        |what: &str, since: Instant| println!("  {what} after {:.1} s", since.elapsed().as_secs_f64());
     println!("{} nodes lose power, with the leader and {} pods", victims.len(), lost.len());
+    let ports: Vec<String> = victims.iter().flat_map(|index| cluster.host(*index).ports()).collect();
+    cluster.testbed.switch().silence(&ports).map_err(io::Error::other)?;
+
+    // The cluster has lost them now, although this machine needs much longer to clean up after them.
+    clock::threads(|scope| {
+        let kill = scope.spawn(|| kill_at_once(cluster, &victims));
+        time_recovery(cluster, witness, &dead_nodes, pods)?;
+        kill.join().map_err(|_| io::Error::other("a kill panicked"))?
+    })?;
+
+    let after = running_pods(cluster, witness)?;
+    let replaced_count = spared.iter().filter(|(uid, _)| !after.contains_key(*uid)).count();
+    println!("  pods of the other nodes that were replaced: {replaced_count}");
+    Ok(())
+}
+
+fn time_recovery(
+    cluster: &Cluster,
+    witness: usize,
+    dead_nodes: &BTreeSet<&str>,
+    pods: usize,
+) -> Result<(), BenchError> {
+    let started_at = clock::now();
+    let report = |what: &str| println!("  {what} after {:.1} s", started_at.elapsed().as_secs_f64());
 
     let body = json!({"metadata": {"generateName": "write-"}});
     let write = || Ok(cluster.api(witness).post("/api/v1/namespaces/default/configmaps", &body).is_ok());
     wait(cluster, "a write", write)?;
-    report("a write succeeds", started_at);
+    report("a write succeeds");
 
     wait(cluster, "the replacements", || {
         let running = running_pods(cluster, witness)?;
         Ok(running.len() == pods && running.values().all(|node| !dead_nodes.contains(node.as_str())))
     })?;
-    report(&format!("all {pods} pods run on the other nodes"), started_at);
-
-    let after = running_pods(cluster, witness)?;
-    let replaced_count = spared.iter().filter(|(uid, _)| !after.contains_key(*uid)).count();
-    println!("  pods of the other nodes that were replaced: {replaced_count}");
+    report(&format!("all {pods} pods run on the other nodes"));
     Ok(())
 }
 

@@ -34,16 +34,8 @@ pub fn run(cluster: &Cluster) -> Result<(), BenchError> {
 /// Measures throughput between pods on different hosts. Both run this machine's iperf3.
 fn measure_throughput(cluster: &Cluster) -> Result<(), BenchError> {
     let shell = |line: &str| cluster.host(0).run_ok(["sh", "-ec", line]);
-    let mounts = "-v /usr:/usr:ro -v /lib:/lib:ro -v /lib64:/lib64:ro";
-    for (name, node) in [("source", "host1"), ("sink", "host2")] {
-        shell(&format!(
-            "skein run -d --name {name} -l app={name} --node {node} {mounts} {} /usr/bin/iperf3 -s",
-            cluster.image
-        ))?;
-    }
-
+    let pod_ip = super::overlay::start_pods(cluster)?;
     let vip = expose(cluster, "sink", "ClusterIP", 5201)?["spec"]["clusterIP"].take();
-    let pod_ip = cluster.api(0).get(&format!("{NAMESPACE_PATH}/pods/sink"))?["status"]["podIP"].take();
     let iperf_command = |address: &Value| {
         format!("skein exec source /usr/bin/iperf3 -c {address} -t 2 -f m | awk '/receiver/ {{print $7}}'")
     };

@@ -1,6 +1,8 @@
 //! Finds the processes of a host in this machine's /proc, and reads their CPU time and memory.
 
+use std::collections::BTreeMap;
 use std::fs;
+use std::path::{Path, PathBuf};
 
 use super::proc_kilobytes;
 use crate::Host;
@@ -38,6 +40,34 @@ pub fn cpu_seconds(pid: i32) -> f64 {
 
     // The fields `utime` and `stime` of proc_pid_stat(5), counted from the one after the command name.
     (ticks(11) + ticks(12)) / TICKS_PER_SECOND
+}
+
+/// Seconds for which this machine's cores have been busy, which includes the kernel's work on packets.
+pub fn machine_cpu_seconds() -> f64 {
+    let text = fs::read_to_string("/proc/stat").unwrap_or_default();
+    let ticks = |index: usize| text.split_whitespace().nth(index)?.parse::<f64>().ok();
+
+    // The columns user, nice, system, irq and softirq.
+    [1, 2, 3, 6, 7].into_iter().filter_map(ticks).sum::<f64>() / TICKS_PER_SECOND
+}
+
+/// How often each thread of a process has gone to sleep, and so has woken up.
+pub struct WakeUps(BTreeMap<PathBuf, f64>);
+
+impl WakeUps {
+    pub fn of(pid: i32) -> WakeUps {
+        let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+        let count = |thread: &Path| {
+            proc_kilobytes(&format!("{}/status", thread.display()), "voluntary_ctxt_switches:")
+        };
+
+        WakeUps(threads.map(|thread| (thread.path(), count(&thread.path()))).collect())
+    }
+
+    /// Threads that have ended meanwhile are missed.
+    pub fn since(&self, earlier: &WakeUps) -> f64 {
+        self.0.iter().map(|(thread, count)| count - earlier.0.get(thread).unwrap_or(&0.0)).sum()
+    }
 }
 
 /// A process's memory, with each shared page divided among the processes that map it (PSS).

@@ -20,6 +20,8 @@ const SCALED_REPLICAS: usize = 30;
 const UPDATED_REPLICAS: usize = 12;
 /// The number of replicas that an update starts before it stops as many old ones.
 const UPDATE_BATCH: usize = 3;
+const JOB_PODS: usize = 1_000;
+const JOB_PARALLELISM: usize = 30;
 const FAILOVER_REPLICAS: usize = 6;
 const TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -41,6 +43,9 @@ trait Orchestrator {
     fn remove(&self) -> Result<(), BenchError>;
     /// The replicas that run and are meant to, as one node reports them.
     fn replicas(&self, queried_node: usize) -> Result<Vec<Replica>, BenchError>;
+
+    /// Runs `true` in `JOB_PODS` containers, and returns once all have succeeded.
+    fn complete_job(&self) -> Result<(), BenchError>;
 
     /// Starts the system on a host that has just booted, and waits until all nodes are ready.
     fn rejoin(&self, node: usize) -> Result<(), BenchError>;
@@ -81,11 +86,32 @@ pub fn compare(config: &BenchConfig) -> Result<(), BenchError> {
 
     compare_failover(&cluster, systems, "Swarm's defaults")?;
 
-    let Some(heartbeat) = tune_heartbeat(&cluster, &swarm)? else {
-        println!("none of these heartbeats is stable on this machine");
-        return Ok(());
-    };
-    compare_failover(&cluster, systems, &format!("a heartbeat of {heartbeat:?} and no restart delay"))
+    match tune_heartbeat(&cluster, &swarm)? {
+        Some(heartbeat) => compare_failover(
+            &cluster,
+            systems,
+            &format!("a heartbeat of {heartbeat:?} and no restart delay"),
+        )?,
+        None => println!("none of these heartbeats is stable on this machine"),
+    }
+
+    // Last, because both keep the finished containers.
+    swarm.tune(Tuning::DEFAULT)?;
+    compare_job(systems)
+}
+
+/// One round, because each is the sum of a thousand starts.
+fn compare_job(systems: [&dyn Orchestrator; 2]) -> Result<(), BenchError> {
+    let [skein, swarm] = systems.map(|system| {
+        let started_at = clock::now();
+        system.complete_job().map(|()| started_at.elapsed().as_secs_f64())
+    });
+    let skein = skein?;
+    let swarm = swarm?;
+
+    println!("a Job of {JOB_PODS} pods, {JOB_PARALLELISM} at a time: ratio {:.1}", swarm / skein);
+    println!("  skein: {skein:.1} s\n  Swarm: {swarm:.1} s");
+    Ok(())
 }
 
 fn compare_times(

@@ -54,7 +54,8 @@ impl Limits {
             tasks_cgroup: TASKS.cap(testbed, caps.tasks)?,
         };
 
-        for cgroup in [&limits.memory_cgroup, &limits.tasks_cgroup] {
+        let cpu_cgroup = pool_cpu_time(testbed)?;
+        for cgroup in [&limits.memory_cgroup, &limits.tasks_cgroup].into_iter().chain(&cpu_cgroup) {
             let system = cgroup.join(SYSTEM_CGROUP);
             fs::create_dir_all(&system)?;
 
@@ -91,6 +92,26 @@ impl Resource {
     fn peak(&self, cgroup: &Path) -> io::Result<u64> {
         read_number(&first_existing(cgroup, self.peak_files).ok_or(io::ErrorKind::NotFound)?)
     }
+}
+
+/// Gives the agents together the weight of all hosts, and returns the testbed's cgroup in that hierarchy.
+///
+/// With an equal share for each host, the leader would get a hundredth of the machine, and its heartbeats would wait for
+/// the other hosts' background work in spite of their priority.
+fn pool_cpu_time(testbed: &Testbed) -> io::Result<Option<PathBuf>> {
+    let hosts = testbed.hosts().len();
+    let weights = [("cpu.weight", (100 * hosts).min(10_000)), ("cpu.shares", 1_024 * hosts)];
+
+    for cgroup in cgroups::directories_of_run(testbed.run_id()) {
+        if let Some((file, weight)) = weights.iter().find(|(file, _)| cgroup.join(file).exists()) {
+            let system = cgroup.join(SYSTEM_CGROUP);
+            fs::create_dir_all(&system)?;
+            fs::write(system.join(file), weight.to_string())?;
+            return Ok(Some(cgroup));
+        }
+    }
+
+    Ok(None)
 }
 
 fn first_existing(directory: &Path, names: &[&str]) -> Option<PathBuf> {

@@ -109,8 +109,10 @@ impl Switch {
     }
 
     /// Immediately stops a port's traffic in both directions.
-    pub fn silence(&self, port: &str) -> Result<(), ToolError> {
-        ip(&self.namespace, &format!("link set {port} nomaster\nlink set {port} down\n"))
+    pub fn silence(&self, ports: &[String]) -> Result<(), ToolError> {
+        let lines: Vec<String> =
+            ports.iter().map(|port| format!("link set {port} nomaster\nlink set {port} down\n")).collect();
+        ip(&self.namespace, &lines.concat())
     }
 
     /// Deletes a dead host's port. It may already have disappeared with the host's namespace.

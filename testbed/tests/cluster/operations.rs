@@ -2,6 +2,7 @@
 
 mod census;
 mod cluster_file;
+mod costs;
 pub mod diagnostics;
 pub mod doctor;
 pub mod drain;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{NODES, Orchestrator, POLL_INTERVAL, Replica, TIMEOUT, UPDATE_BATCH};
+use super::{JOB_PARALLELISM, JOB_PODS, NODES, Orchestrator, POLL_INTERVAL, Replica, TIMEOUT, UPDATE_BATCH};
 use crate::Host;
 use crate::bench::{BenchError, Cluster};
 use crate::host::Process;
@@ -209,6 +209,27 @@ impl Orchestrator for Swarm<'_> {
         let mut replicas: Vec<Replica> = running_tasks.map(replica).collect();
         replicas.sort();
         Ok(replicas)
+    }
+
+    fn complete_job(&self) -> Result<(), BenchError> {
+        let job = json!({
+            "Name": "job",
+            "Mode": {"ReplicatedJob": {"MaxConcurrent": JOB_PARALLELISM, "TotalCompletions": JOB_PODS}},
+            "TaskTemplate": {
+                "ContainerSpec": {"Image": self.image_id, "Command": ["true"]},
+                "Networks": [{"Target": NETWORK}],
+                "RestartPolicy": {"Condition": "on-failure"},
+            },
+            "EndpointSpec": {"Mode": "dnsrr"},
+        });
+        self.api(0)?.post("/services/create", &job)?;
+
+        self.cluster.poll("Swarm's job", 10 * TIMEOUT, 10 * POLL_INTERVAL, || {
+            let services = self.list(0, "/services?status=true")?;
+            Ok(services
+                .iter()
+                .any(|service| service["ServiceStatus"]["CompletedTasks"].as_u64() >= Some(JOB_PODS as u64)))
+        })
     }
 
     fn rejoin(&self, node: usize) -> Result<(), BenchError> {

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::{NODES, Orchestrator, Replica, UPDATE_BATCH};
+use super::{JOB_PARALLELISM, JOB_PODS, NODES, Orchestrator, Replica, UPDATE_BATCH};
 use crate::Host;
-use crate::bench::{BenchError, Cluster, fifty, start};
+use crate::bench::{BenchError, Cluster, fifty, pod_cost, start};
 
 const APP: &str = "web";
 
@@ -63,6 +63,13 @@ impl Orchestrator for Skein<'_> {
             version: text(&pod["metadata"]["labels"]["version"]).parse().unwrap_or(0),
         });
         Ok(replicas.collect())
+    }
+
+    fn complete_job(&self) -> Result<(), BenchError> {
+        pod_cost::complete(
+            self.cluster,
+            &pod_cost::job(&self.cluster.image, "job", JOB_PODS, JOB_PARALLELISM),
+        )
     }
 
     fn rejoin(&self, node: usize) -> Result<(), BenchError> {

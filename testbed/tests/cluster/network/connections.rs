@@ -5,15 +5,9 @@ use std::time::Duration;
 use serde_json::json;
 use testbed::KillMode;
 
+use crate::support::shell::metric;
 use crate::support::workloads::condition;
 use crate::support::world::{World, pod};
-
-fn metric(world: &World, index: usize, name: &str) -> usize {
-    let curl = ["curl", "-sS", "--unix-socket", "/run/skein/agent.sock", "http://localhost/metrics"];
-    let metrics = world.run(index, &curl).replace("{}", "");
-    let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    value.unwrap().parse::<f64>().unwrap() as usize
-}
 
 #[test]
 fn idle_connections_close_and_streams_continue() {

@@ -52,3 +52,11 @@ pub fn kubectl(world: &World, words: &[&str], stdin: &str) -> (i32, String) {
 pub fn srv_file(world: &World, index: usize, name: &str) -> String {
     std::fs::read_to_string(world.host(index).srv_path().join(name)).unwrap_or_default()
 }
+
+/// The value of an agent's metric that has no labels.
+pub fn metric(world: &World, index: usize, name: &str) -> usize {
+    let curl = ["curl", "-sS", "--unix-socket", "/run/skein/agent.sock", "http://localhost/metrics"];
+    let metrics = world.run(index, &curl).replace("{}", "");
+    let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    value.unwrap().parse::<f64>().unwrap() as usize
+}

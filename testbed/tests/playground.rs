@@ -516,7 +516,7 @@ fn upgrade_is_rehearsed_on_copies_of_the_binary() {
 #[test]
 fn killed_owner_leaks_nothing_and_down_cleans_up() {
     let play = Playground::new();
-    play.assert_refused("up --nodes 0", "1 to 120");
+    play.assert_refused("up --nodes 0", "1 to 250");
     play.run_ok("up --nodes 1");
     play.assert_refused("remove host1", "no other node");
 

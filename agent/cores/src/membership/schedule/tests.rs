@@ -44,8 +44,8 @@ impl World {
                 }
             }
 
+            world.push(gossip.due_ms(), id, Event::Alarm);
             world.nodes.insert(id, gossip);
-            world.push(0, id, Event::Alarm);
         }
 
         world.run_for(1_500);

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use agent_cluster::clock;
 use agent_cluster::cluster::Cluster;
 use agent_cluster::store::{Store, read_unversioned};
-use api::typed::{NetworkPolicy, Pod};
+use api::typed::{NetworkPolicy, Pod, PodStatus};
 use api::{Object, keys};
 use raft_store::Entry;
 use serde_json::Value;
@@ -35,7 +35,8 @@ impl FirstStatus {
         }
 
         self.cancel();
-        self.start_time = status["startTime"].as_str().map(String::from);
+        self.start_time =
+            Some(PodStatus::new(&status).start_time().as_str().to_owned()).filter(|time| !time.is_empty());
         self.write = Some(clock::spawn(write_at(due, cluster.store.clone(), pod.clone(), status)));
         true
     }
@@ -77,7 +78,7 @@ fn is_plain_and_new(pod: &Object) -> bool {
 
 /// Whether other nodes need the pod's address before its first container runs: for its DNS name, or to admit its packets.
 fn is_address_awaited(cluster: &Cluster, pod: &Object, status: &Value) -> bool {
-    let Some(address) = status["podIP"].as_str().and_then(|text| text.parse().ok()) else { return false };
+    let Ok(address) = PodStatus::new(status).pod_ip().parse() else { return false };
     let has_name = !Pod::of(pod).spec().subdomain().is_empty()
         || !cluster.network().pod_cidr.contains(address)
         || pod.label(api::stacks::STACK).is_some();

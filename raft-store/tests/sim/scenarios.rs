@@ -354,7 +354,7 @@ fn acknowledged_writes_survive_a_total_power_cut() {
 fn idle_cluster_writes_nothing() {
     let mut world = world(3, &[2, 3], &[]);
     propose(&mut world, put(1, "a", "1", None));
-    world.run_for(1_000);
+    world.run_for(1_000 + timing::COMMIT_PAUSE_MS);
 
     let syncs = |w: &World| w.nodes.values().map(|node| node.disk.syncs()).sum::<u64>();
     let syncs_before = syncs(&world);

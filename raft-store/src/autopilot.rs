@@ -69,6 +69,10 @@ pub struct Autopilot {
     /// replace it.
     commit_sample: Option<(Millis, u64)>,
     next_commit_sample: Option<(Millis, u64)>,
+    /// An entry whose commit is being timed, and when it was first seen.
+    timed_entry: Option<(Millis, u64)>,
+    /// How long the last timed entry took.
+    commit_ms: u64,
 }
 
 /// The inputs of one decision.
@@ -98,6 +102,7 @@ impl Autopilot {
         status: &Status,
     ) -> Next {
         self.record_status(now, members, status);
+        self.time_commits(now, status);
         if !status.established || status.joint || members.is_empty() {
             return Next::Nothing;
         }
@@ -139,7 +144,8 @@ impl Autopilot {
             let peer = status.peers.iter().find(|peer| peer.id == *id);
             let limit_ms = match peer {
                 Some(peer) if peer.in_snapshot => timing::PROMOTION_BY_SNAPSHOT_MS,
-                _ => timing::PROMOTION_MS,
+                _ => (timing::PROMOTION_COMMITS * self.commit_ms)
+                    .clamp(timing::PROMOTION_MS, timing::PROMOTION_BY_SNAPSHOT_MS),
             };
             let is_caught_up =
                 peer.is_some_and(|peer| has_caught_up(peer, self.commit_sample.map(|(_, index)| index)));
@@ -154,6 +160,16 @@ impl Autopilot {
                 let backoff_ms = if is_late { timing::PROMOTION_MS } else { timing::PROMOTION_BACKOFF_MS };
                 self.backoff_until.insert(*id, Millis(now.0 + backoff_ms));
             }
+        }
+    }
+
+    fn time_commits(&mut self, now: Millis, status: &Status) {
+        if let Some((seen_at, _)) = self.timed_entry.take_if(|(_, index)| *index <= status.commit) {
+            self.commit_ms = now.since(seen_at);
+        }
+
+        if status.last_index > status.commit {
+            self.timed_entry.get_or_insert((now, status.last_index));
         }
     }
 

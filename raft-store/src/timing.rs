@@ -127,6 +127,8 @@ pub const SNAPSHOT_SPACE_CHECK_MS: u64 = 2 * DISK_FULL_RETRY_MS;
 
 /// How long a learner has to catch up before its promotion is abandoned.
 pub const PROMOTION_MS: u64 = 5_000;
+/// On slow disks, it has as long as this many of the voters' commits take: it needs up to four syncs in a row.
+pub const PROMOTION_COMMITS: u64 = 5;
 /// Replaces `PROMOTION_MS` for a learner that is receiving a snapshot.
 pub const PROMOTION_BY_SNAPSHOT_MS: u64 = 30_000;
 /// How long a learner that failed to catch up is not tried again.

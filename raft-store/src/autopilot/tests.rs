@@ -246,6 +246,23 @@ fn slow_learner_is_replaced_after_a_timeout() {
 }
 
 #[test]
+fn slow_commits_extend_the_promotion_timeout() {
+    let mut fixture = Fixture::new(5, 3);
+    fixture.pinned = Some(3);
+    fixture.slow_learners.push(4);
+    fixture.kill(2);
+    assert_eq!(fixture.first_step_within(4_000), Next::Change(vec![add_learner(4)]));
+
+    fixture.apply(&[add_learner(4)]);
+    fixture.status.last_index = fixture.status.commit + 1;
+    assert_eq!(fixture.first_step_within(1_750), Next::Nothing);
+
+    fixture.status.commit += 1;
+    assert_eq!(fixture.first_step_within(7_500), Next::Nothing);
+    assert_eq!(fixture.first_step_within(1_000), Next::Change(vec![add_learner(5)]));
+}
+
+#[test]
 fn snapshot_extends_the_promotion_timeout() {
     let mut fixture = Fixture::new(4, 3);
     fixture.slow_learners.push(4);

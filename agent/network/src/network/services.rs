@@ -17,6 +17,9 @@ use super::networks::{self, NetworkChoice, Networks};
 /// The default timeout of session affinity, as in Kubernetes.
 const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
 
+/// A node sends its pods' API requests to this many agents. With all of them, every suspicion would change every node's rules.
+const MAX_API_ENDPOINTS: usize = 8;
+
 /// Marks a Service that another proxy implements.
 pub const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
 /// Marks a slice that no Service address leads to.
@@ -93,6 +96,8 @@ pub struct Services {
     pub networks: Networks,
     /// This node's listed address, and the local one that replaces it in endpoints: NAT may not loop back.
     pub own_address: Option<(Ipv4Addr, Ipv4Addr)>,
+    /// The addresses of the Services whose endpoints are the agents.
+    api_addresses: [Ipv4Addr; 2],
     specs: ObjectCache<ServiceSpec>,
     slices: ObjectCache<Slice>,
     /// The keys of services and their slices.
@@ -113,6 +118,7 @@ impl Services {
         Services {
             networks: Networks::new(network),
             own_address: None,
+            api_addresses: [network.api_address(), network.stable_api_address()],
             specs: ObjectCache::of(typed::Service::KIND, move |service| {
                 service_spec(service).filter(|spec| spec.vip != dns)
             }),
@@ -234,18 +240,35 @@ impl Services {
             balancer.by_agent |= mode == Some(balancer::Mode::Routed);
         }
 
-        let ports = spec.ports.iter().map(|port| ServicePort {
-            protocol: port.protocol,
-            port: port.port,
-            node_port: port.node_port,
-            endpoints: self
-                .endpoints(&port.name, &slices, network, |node| !self.excluded.dead.contains(node)),
-            local: self.endpoints(&port.name, &slices, network, |node| node == node_name),
+        let ports = spec.ports.iter().map(|port| {
+            let is_alive = |node: &str| !self.excluded.dead.contains(node);
+            let mut endpoints = self.endpoints(&port.name, &slices, network, is_alive);
+            if self.api_addresses.contains(&spec.vip) {
+                self.retain_next_agents(&mut endpoints);
+            }
+
+            let local = self.endpoints(&port.name, &slices, network, |node| node == node_name);
+            ServicePort {
+                protocol: port.protocol,
+                port: port.port,
+                node_port: port.node_port,
+                endpoints,
+                local,
+            }
         });
 
         let ports =
             if spec.is_of_gateway { ports.filter_map(gateway_port).collect() } else { ports.collect() };
         Some(Service { id: spec.id.clone(), vip: spec.vip, ports, traffic })
+    }
+
+    /// Keeps the agents from this node onwards, in a ring ordered by address, which spreads the load evenly.
+    fn retain_next_agents(&self, endpoints: &mut Vec<Endpoint>) {
+        let own_address = self.own_address.map_or(Ipv4Addr::UNSPECIFIED, |(listed, _)| listed);
+
+        endpoints.sort_by_key(|endpoint| (endpoint.address < own_address, *endpoint));
+        endpoints.truncate(MAX_API_ENDPOINTS);
+        endpoints.sort();
     }
 
     fn endpoints(

@@ -111,6 +111,43 @@ fn suspicion_of_a_node_without_endpoints_concerns_only_the_two_before_it() {
 }
 
 #[test]
+fn api_requests_go_to_the_next_eight_agents_that_are_not_suspected() {
+    let mut cluster = Cluster::new();
+    cluster.roster.replace((1..=30).map(member).collect());
+
+    let address = api::network::ClusterNetwork::default().api_address();
+    let endpoint = |member: Member| json!({"addresses": [member.address.ip()], "nodeName": member.name});
+    cluster.bed.create(
+        "Service",
+        json!({"metadata": {"name": "api"}, "spec": {"clusterIP": address, "ports": [{"port": 443}]}}),
+    );
+    cluster.bed.create(
+        "EndpointSlice",
+        json!({
+            "metadata": {"name": "api", "labels": {"kubernetes.io/service-name": "api"}}, "addressType": "IPv4",
+            "ports": [{"name": "", "port": 6443}],
+            "endpoints": Vec::from_iter((1..=30).map(member).map(endpoint)),
+        }),
+    );
+
+    let agents_of = |number: u8, suspects: &[u64]| -> Vec<u8> {
+        let me = member(number);
+        let suspects = suspects.iter().map(|id| NodeId(*id)).collect();
+        let mut state = rebuilt_state(&cluster.bed.view());
+        state.settings.local_address = me.address.ip();
+
+        let desired = state.desired(&me, &cluster.roster, &suspects, Vec::new());
+        let service = desired.services.get(&"default/api".into()).unwrap();
+        service.ports[0].endpoints.iter().map(|endpoint| endpoint.address.octets()[3]).collect()
+    };
+
+    assert_eq!(agents_of(1, &[]), [1, 2, 3, 4, 5, 6, 7, 8]);
+    assert_eq!(agents_of(1, &[9, 30]), agents_of(1, &[]));
+    assert_eq!(agents_of(1, &[2, 3]), [1, 4, 5, 6, 7, 8, 9, 10]);
+    assert_eq!(agents_of(28, &[]), [1, 2, 3, 4, 5, 28, 29, 30]);
+}
+
+#[test]
 fn suspected_endpoints_are_a_last_resort() {
     let mut cluster = Cluster::new();
     cluster.bed.change("EndpointSlice", "web", |slice| {

@@ -79,7 +79,7 @@ pub async fn check_cluster(
     // Zero means that no quorum was reached.
     let revision = cluster.store.linearizable_view().await.map_or(0, |view| view.revision().0);
     let newcomer = has_joined.then_some(cluster.me().0);
-    let requests = members(cluster, has_joined).map(async |member| {
+    let requests = members(cluster, newcomer).into_iter().map(async |member| {
         if member.node_id() == cluster.me() {
             return (member.name, check_node(cluster, images, fabric, revision, newcomer).await);
         }
@@ -135,7 +135,7 @@ fn check_images(cluster: &Cluster) -> Vec<Finding> {
     notes.into_iter().map(finding).collect()
 }
 
-/// Waits until all members have configured the overlay. An incomplete overlay looks like a closed port.
+/// Waits until the members to check have configured the overlay. An incomplete overlay looks like a closed port.
 async fn wait_for_overlay(cluster: &Cluster, fabric: &FabricHandle) {
     encryption::wait_for_key(cluster).await;
     let view = loop {
@@ -148,7 +148,7 @@ async fn wait_for_overlay(cluster: &Cluster, fabric: &FabricHandle) {
     if view.version() >= control::features::KERNEL_PROBES {
         let wait_for_member =
             |member: Member| draining::wait_for_revision(cluster, fabric, member.node_id(), view.revision());
-        join_all(members(cluster, true).map(wait_for_member)).await;
+        join_all(members(cluster, Some(cluster.me().0)).into_iter().map(wait_for_member)).await;
     }
 }
 
@@ -162,7 +162,8 @@ pub async fn check_node(
 ) -> Vec<Finding> {
     draining::respond_when_applied(fabric, revision).await;
     let me = cluster.me().0;
-    let peers: Vec<Member> = members(cluster, newcomer.is_some())
+    let peers: Vec<Member> = members(cluster, newcomer)
+        .into_iter()
         .filter(|member| {
             member.id != me && newcomer.is_none_or(|newcomer_id| [me, member.id].contains(&newcomer_id))
         })
@@ -286,10 +287,40 @@ fn has_ingress(view: &raft_store::View) -> bool {
     prefixes.iter().any(|prefix| view.prefix(prefix.as_bytes(), None).next().is_some())
 }
 
-/// With `only_healthy`, omits nodes that are known to be down, which a new node need not report.
-fn members(cluster: &Cluster, only_healthy: bool) -> impl Iterator<Item = Member> {
+/// The members to check. A new node need not report those that are known to be down.
+fn members(cluster: &Cluster, newcomer: Option<u64>) -> Vec<Member> {
+    let mut members = cluster.roster.all();
+    let Some(newcomer) = newcomer else { return members };
+
     let unhealthy = control::health::nodes_with_health(&cluster.store.view(), |health| {
-        only_healthy && health != control::health::Health::Healthy
+        health != control::health::Health::Healthy
     });
-    cluster.roster.all().into_iter().filter(move |member| !unhealthy.contains(&member.name))
+    members.retain(|member| !unhealthy.contains(&member.name));
+
+    let sample = sample_for(newcomer, members.iter().map(|member| member.id).collect());
+    members.retain(|member| sample.contains(&member.id));
+    members
+}
+
+/// The new node and some others, so that a join does not occupy a whole large cluster. IDs are hashes, so the choice is random.
+fn sample_for(newcomer: u64, mut ids: Vec<u64>) -> Vec<u64> {
+    ids.sort_unstable_by_key(|id| id ^ newcomer);
+    ids.truncate(raft_store::limits::SMALL_CLUSTER_NODES);
+    ids
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_node_checks_a_small_cluster_whole_and_a_large_one_in_part() {
+        assert_eq!(sample_for(20, (1..=20).collect()).len(), 20);
+
+        for newcomer in [1, 77, 250] {
+            let sample = sample_for(newcomer, (1..=250).collect());
+            assert_eq!(sample.len(), 20);
+            assert!(sample.contains(&newcomer));
+        }
+    }
 }

@@ -86,6 +86,10 @@ pub const FEEDER_TIMEOUT_MS: u64 = 600;
 pub const BUSY_FEEDER_TIMEOUT_MS: u64 = 1_500;
 /// How long an unresponsive feeder is tried only after all others.
 pub const FEEDER_PENALTY_MS: u64 = 10_000;
+/// In a large cluster, a feeder's timeouts grow by up to this factor while others serve that penalty.
+pub const MAX_FEEDER_PATIENCE: u64 = 6;
+/// In a large cluster, a node without a feed tries the other observers in the same order for this long.
+pub const FEEDER_ORDER_MS: u64 = 10_000;
 /// A subscriber leaves a feeder that has known no leader for this long.
 pub const FEED_LEADERLESS_MS: u64 = 2_000;
 /// A voter or learner requests a feed after its leader has been silent for this long.

@@ -161,7 +161,24 @@ impl Follower {
         let timeout_ms = if may_be_busy { timing::BUSY_FEEDER_TIMEOUT_MS } else { timing::FEEDER_TIMEOUT_MS };
         let extension_ms = subscription.idle_heartbeat_ms.filter(|ms| *ms > timing::IDLE_FEED_HEARTBEAT_MS);
 
-        Millis(subscription.last_received.0 + timeout_ms * self.timeout_factor + extension_ms.unwrap_or(0))
+        let factor = self.timeout_factor.max(self.patience_with(subscription.feeder));
+
+        Millis(subscription.last_received.0 + timeout_ms * factor + extension_ms.unwrap_or(0))
+    }
+
+    /// Grows with the other feeders that have just timed out. They are then probably overloaded, or this node is, and
+    /// each switch costs a connection and discards the entries in flight.
+    fn patience_with(&self, feeder: NodeId) -> u64 {
+        if self.is_small_cluster() {
+            return 1;
+        }
+
+        let silent_count = self.silent_until.keys().filter(|peer| **peer != feeder).count();
+        (1 + silent_count as u64).min(timing::MAX_FEEDER_PATIENCE)
+    }
+
+    fn is_small_cluster(&self) -> bool {
+        self.peers.len() < limits::SMALL_CLUSTER_NODES
     }
 
     fn is_unsuspected(&self, peer: NodeId) -> bool {
@@ -175,9 +192,11 @@ impl Follower {
             return None;
         }
 
-        let is_small_cluster = self.peers.len() < limits::SMALL_CLUSTER_NODES;
-        let heartbeat_ms =
-            if is_small_cluster { timing::IDLE_FEED_HEARTBEAT_MS } else { timing::QUIET_FEED_HEARTBEAT_MS };
+        let heartbeat_ms = if self.is_small_cluster() {
+            timing::IDLE_FEED_HEARTBEAT_MS
+        } else {
+            timing::QUIET_FEED_HEARTBEAT_MS
+        };
 
         self.subscription.as_mut()?.idle_heartbeat_ms = Some(heartbeat_ms);
         Some(heartbeat_ms)
@@ -364,11 +383,13 @@ impl Follower {
             }
         };
 
+        // While nobody can feed, a new order for each attempt would connect all nodes with each other within seconds.
+        let order = if self.is_small_cluster() { self.last_stream } else { now.0 / timing::FEEDER_ORDER_MS };
         let tie_breaker = |peer: &NodeId| {
             if is_voter(peer) {
                 0
             } else {
-                crate::replica::mix_bits(self.seed ^ peer.0.rotate_left(17) ^ self.last_stream)
+                crate::replica::mix_bits(self.seed ^ peer.0.rotate_left(17) ^ order)
             }
         };
 

@@ -1,5 +1,6 @@
 //! Tests of feeds: batches, choice of feeder and failure cases.
 
+mod search;
 mod slots;
 
 use std::collections::BTreeMap;

@@ -79,8 +79,8 @@ pub const HELP: &str = "Benchmarks:
              After it: endpoints, ingresses, routes, policies or memory for those rows, and a NUMBER that divides the sizes
   fifty      fifty agents: time to form, idle cost and connections of a node, failover; runs only when named first.
              A NUMBER after it, from 6 to 120, is the number of agents
-  many-nodes 120 agents with a pod each, through the death of a tenth of them; runs only when named first.
-             A NUMBER after it, from 10 to 250, is the number of agents. Above 120, the timeout factor is 6
+  many-nodes 80 agents with a pod each, through the death of a tenth of them; runs only when named first.
+             A NUMBER after it, from 10 to 250, is the number of agents. Above 80, the timeout factor is 6
   many-pods  2,000 running pods on 30 nodes, through the same; runs only when named first.
              A NUMBER after it, from 100, is the number of pods
   volumes    moving 5 GB and 100,000 files to another node, compared with rsync over SSH; runs only when named first.

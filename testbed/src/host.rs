@@ -33,7 +33,8 @@ use crate::{clock, slowdown, sys};
 use init_connection::InitConnection;
 
 const BOOT_TIMEOUT: Duration = Duration::from_secs(10);
-const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Killed processes need the CPU to exit, and wait for it behind the agents of a large cluster.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The path of the agent's data inside a host.
 const DATA_DIRECTORY: &str = "/var/lib/skein";
 /// The path of the skein binary inside a host.

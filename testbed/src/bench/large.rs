@@ -11,14 +11,16 @@ use serde_json::{Value, json};
 
 use super::{BenchConfig, BenchError, Cluster, fifty, network, proc_kilobytes, processes, start};
 use crate::formation::{DEFAULT_INIT, Formation};
-use crate::testbed::limits::{Amounts, Limits};
+use crate::testbed::limits::{self, Amounts, Limits};
 use crate::wire::Bind;
 use crate::{KillMode, Testbed, TestbedConfig, clock};
 
-const DEFAULT_NODES: usize = 120;
+const DEFAULT_NODES: usize = 80;
 const MAX_NODES: usize = 250;
 const DEFAULT_PODS: usize = 2_000;
 const MIN_NODES: usize = 10;
+/// The first nodes to join become the voters.
+const VOTERS: usize = 5;
 /// For more than `DEFAULT_NODES`. Each change then keeps two cores busy for longer than the default timeouts.
 const SLOW_INIT: &[&str] = &["skein", "init", "--timeout-factor", "6"];
 /// Where the hosts see this process's file descriptors.
@@ -34,8 +36,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub fn run_many_nodes(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError> {
     let nodes = parse_count(arguments, DEFAULT_NODES, MIN_NODES..=MAX_NODES)?;
-    let (cluster, limits) =
-        form(config, nodes, if nodes > DEFAULT_NODES { SLOW_INIT } else { DEFAULT_INIT })?;
+    let init = if nodes > DEFAULT_NODES { SLOW_INIT } else { DEFAULT_INIT };
+    let (cluster, limits) = form(config, "many-nodes", nodes, init)?;
 
     fifty::measure_idle(&cluster)?;
     run_through_failure(&cluster, &limits, config, nodes)
@@ -43,7 +45,8 @@ pub fn run_many_nodes(config: &BenchConfig, arguments: &[String]) -> Result<(), 
 
 pub fn run_many_pods(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError> {
     let pods = parse_count(arguments, DEFAULT_PODS, REPLICAS..=DEFAULT_PODS)?;
-    let (cluster, limits) = form(config, pods.div_ceil(PODS_PER_NODE).max(MIN_NODES), DEFAULT_INIT)?;
+    let nodes = pods.div_ceil(PODS_PER_NODE).max(MIN_NODES);
+    let (cluster, limits) = form(config, "many-pods", nodes, DEFAULT_INIT)?;
 
     run_through_failure(&cluster, &limits, config, pods)
 }
@@ -69,8 +72,13 @@ fn parse_count(
     })
 }
 
-fn form(config: &BenchConfig, nodes: usize, init: &[&str]) -> Result<(Cluster, Limits), BenchError> {
-    let directory = config.directory.join("large");
+fn form(
+    config: &BenchConfig,
+    name: &str,
+    nodes: usize,
+    init: &[&str],
+) -> Result<(Cluster, Limits), BenchError> {
+    let directory = config.directory.join(name);
     let source = format!("/proc/{}/fd", std::process::id()).into();
     let binds = vec![Bind { source, target: DESCRIPTORS.into(), writable: false }];
     let testbed =
@@ -81,6 +89,7 @@ fn form(config: &BenchConfig, nodes: usize, init: &[&str]) -> Result<(Cluster, L
     let cluster = Cluster { testbed, image: config.image.clone(), directory };
     fifty::pin_neighbours(cluster.testbed.hosts())?;
     start_agents(&cluster)?;
+    favour_voters(&cluster)?;
     fifty::measure_formation(&cluster, init)?;
     Ok((cluster, limits))
 }
@@ -97,6 +106,14 @@ fn start_agents(cluster: &Cluster) -> Result<(), BenchError> {
         cluster.wait_for_agent(host)?;
     }
     Ok(())
+}
+
+/// A real voter does not queue for the CPU behind all observers, which wake up together after each write. Here, it would
+/// then miss its heartbeats, and each election would wake them all again.
+fn favour_voters(cluster: &Cluster) -> Result<(), BenchError> {
+    let pids: Vec<i32> = cluster.testbed.hosts()[..VOTERS].iter().filter_map(processes::agent).collect();
+
+    Ok(limits::favour(&cluster.testbed, &pids)?)
 }
 
 fn describe(amounts: Amounts) -> String {

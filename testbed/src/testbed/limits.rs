@@ -8,6 +8,8 @@ use super::{Testbed, cgroups};
 
 /// The cgroup of the hosts' inits, agents and shims, beside those of the hosts' pods.
 const SYSTEM_CGROUP: &str = "system";
+/// The cgroup of the agents that do not queue for the CPU with the others.
+const FAVOURED_CGROUP: &str = "favoured";
 
 /// One resource, with its files in cgroup v2 and v1.
 struct Resource {
@@ -54,7 +56,9 @@ impl Limits {
             tasks_cgroup: TASKS.cap(testbed, caps.tasks)?,
         };
 
-        let cpu_cgroup = pool_cpu_time(testbed)?;
+        // With an equal share for each host, the leader would get a hundredth of the machine, and its heartbeats would wait
+        // for the other hosts' background work in spite of their priority.
+        let cpu_cgroup = create_heavy_cgroup(testbed, SYSTEM_CGROUP)?;
         for cgroup in [&limits.memory_cgroup, &limits.tasks_cgroup].into_iter().chain(&cpu_cgroup) {
             let system = cgroup.join(SYSTEM_CGROUP);
             fs::create_dir_all(&system)?;
@@ -94,19 +98,27 @@ impl Resource {
     }
 }
 
-/// Gives the agents together the weight of all hosts, and returns the testbed's cgroup in that hierarchy.
-///
-/// With an equal share for each host, the leader would get a hundredth of the machine, and its heartbeats would wait for
-/// the other hosts' background work in spite of their priority.
-fn pool_cpu_time(testbed: &Testbed) -> io::Result<Option<PathBuf>> {
+/// Gives these processes together as much CPU weight as all other agents. They stay within the caps.
+pub fn favour(testbed: &Testbed, pids: &[i32]) -> io::Result<()> {
+    let cgroup = create_heavy_cgroup(testbed, FAVOURED_CGROUP)?;
+    let cgroup = cgroup.ok_or(io::Error::other("no cgroup has a CPU weight: enable its controller"))?;
+
+    for pid in pids {
+        fs::write(cgroup.join(FAVOURED_CGROUP).join("cgroup.procs"), pid.to_string())?;
+    }
+    Ok(())
+}
+
+/// Creates a cgroup with the CPU weight of all hosts, and returns its parent: the testbed's cgroup in that hierarchy.
+fn create_heavy_cgroup(testbed: &Testbed, name: &str) -> io::Result<Option<PathBuf>> {
     let hosts = testbed.hosts().len();
     let weights = [("cpu.weight", (100 * hosts).min(10_000)), ("cpu.shares", 1_024 * hosts)];
 
     for cgroup in cgroups::directories_of_run(testbed.run_id()) {
         if let Some((file, weight)) = weights.iter().find(|(file, _)| cgroup.join(file).exists()) {
-            let system = cgroup.join(SYSTEM_CGROUP);
-            fs::create_dir_all(&system)?;
-            fs::write(system.join(file), weight.to_string())?;
+            let child = cgroup.join(name);
+            fs::create_dir_all(&child)?;
+            fs::write(child.join(file), weight.to_string())?;
             return Ok(Some(cgroup));
         }
     }

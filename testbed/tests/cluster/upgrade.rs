@@ -223,6 +223,10 @@ fn start_pods(world: &World) {
     for index in 0..HOSTS {
         world.apply(0, &client(world, index, &service));
         world.until("its client is answered", || !client_log(world, 0, index).is_empty());
+
+        // The log can be ahead of the status, and a snapshot omits a pod that is still pending.
+        let name = format!("on-{}", world.host(index).name());
+        world.until("its client is reported as running", || world.pod_phase(0, &name) == "Running");
     }
 }
 

@@ -259,8 +259,10 @@ unsafe extern "C" fn drop_read_only_pages(
     for header in
         headers.iter().filter(|header| header.p_type == libc::PT_LOAD && header.p_flags & libc::PF_W == 0)
     {
-        let start = (base + header.p_vaddr) / page_size * page_size;
-        let end = (base + header.p_vaddr + header.p_memsz).div_ceil(page_size) * page_size;
+        // The base is negative for an object that is loaded below its linked address, such as User Mode Linux's vDSO.
+        let address = base.wrapping_add(header.p_vaddr);
+        let start = address / page_size * page_size;
+        let end = (address + header.p_memsz).div_ceil(page_size) * page_size;
         let (Ok(start), Ok(length)) = (usize::try_from(start), usize::try_from(end - start)) else {
             continue;
         };

@@ -65,6 +65,8 @@ async fn adopt(inner: &Arc<Inner>, uid: &PodUid) {
         }
     }
 
+    // A shim that is just dying starts a recovery through this connection, which must not report the loss a second time.
+    let _changing = pod.change_lock.lock().await;
     let is_connected = connect(inner, &pod, uid).is_ok();
     move_shim_to_own_cgroup(inner, &pod, uid).await;
 

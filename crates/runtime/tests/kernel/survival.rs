@@ -132,7 +132,9 @@ fn lost_shim_kills_its_pod_and_is_reported() {
             next_attempt.attempt = 1;
             assert_eq!(host.run(&uid, next_attempt).await.code, 0);
             assert_eq!(host.log(&uid, "main").await, "again\n");
-            assert!(matches!(host.next_event().await, Event::ContainerExited { attempt: 1, .. }));
+
+            let event = host.next_event().await;
+            assert!(matches!(event, Event::ContainerExited { attempt: 1, .. }), "{event:?}");
 
             host.runtime().remove_pod(&uid).await.unwrap();
         }

@@ -10,7 +10,8 @@ use crate::harness::on_host;
 fn default_profile_applies_and_allows_mounts() {
     on_host(async |host| {
         let is_available = apparmor::is_enabled() && apparmor::ensure_default().is_ok();
-        let script = "grep -c skein-default /proc/self/attr/current; mount -t tmpfs x /tmp && echo mounted";
+        // A kernel without any security module lacks the file.
+        let script = "grep -sc skein-default /proc/self/attr/current; mount -t tmpfs x /tmp && echo mounted";
         let uid = host.create_pod("p1").await;
 
         for (name, profile, is_privileged, is_confined) in [

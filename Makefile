@@ -3,10 +3,12 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo check test lint fmt docs bench bench-store perf release package box sim sim-cluster sim-long sim-planted sim-speed chaos chaos-store clustered fuzz fuzz-guided leaks soak vm vm-replicated clients parity parity-docker console-test
+.PHONY: help demo check test test-cgroup2 lint fmt docs bench bench-store perf release package box sim sim-cluster sim-long sim-planted sim-speed chaos chaos-store clustered fuzz fuzz-guided leaks soak vm vm-replicated clients parity parity-docker console-test
 
 # Handed to demo, chaos, bench, check and test: make demo ARGS=--once, make test ARGS='-E "package(api)"'
 ARGS ?=
+# Handed to test-cgroup2: 2/6 is the second of six parts.
+SHARD ?= 1/1
 # Handed to check.
 CRATE ?=
 # Handed to sim and sim-cluster. (SECONDS itself is bash's.)
@@ -140,6 +142,13 @@ clustered: ## Run Patroni, Redis Sentinel and etcd under a writer through a kill
 soak: ## Repeat all kinds of operations on three nodes, plot their resources, and check that none grows: HOURS=2 (needs root; PROFILE=dist tests the release binary)
 	@$(SETUP_CLUSTER) soak
 	$(CHAOS) soak $(if $(HOURS),--hours $(HOURS))
+
+ROOT_TESTS := binary(kernel) | test(/_needs_root$$/) | package(testbed) & kind(test) & not binary(fuzz)
+test-cgroup2: ## Run the kernel and cluster tests on cgroup v2, in User Mode Linux: SHARD=1/1 (needs root and Debian on amd64; ARGS are passed to nextest, and select by name; SKEIN_BIN=FILE tests that binary)
+	@$(SETUP_TESTS) package uml
+	$(if $(SKEIN_BIN),,@ARCH= scripts/release.sh skein)
+	@SKEIN_BIN=$${SKEIN_BIN:-$$PWD/target/dist/skein} SKEIN_TEST_SLOWDOWN=$${SKEIN_TEST_SLOWDOWN:-3} \
+		scripts/test.sh --cgroup2 -E '$(ROOT_TESTS)' --partition hash:$(SHARD) $(ARGS)
 
 fuzz: ## Fuzz every decoder on two cores: SECONDS=60 (in total) TARGET=… SEED=…
 	@scripts/setup.sh

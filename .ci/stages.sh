@@ -113,5 +113,10 @@ stage vm-replicated-systemd 10 package "Replicated volumes: upgrade and shutdown
 stage vm-reboots 20 package "Installation over SSH, then reboots in turn under a web service and PostgreSQL" 'make vm-replicated ARGS=reboots'
 stage vm-replicated-rest 20 package "Replicated volumes: scale, speed and lifecycle" 'make vm-replicated ARGS="many large speed lifecycle"'
 
+prerequisite setup-uml 15 "User Mode Linux" 'scripts/setup.sh uml'
+for shard in {1..8}; do
+    stage "cgroup2-$shard" 30 "package setup-uml" "The kernel and cluster tests on cgroup v2: part $shard of 8" "make test-cgroup2 SHARD=$shard/8"
+done
+
 stage vm-cgroup2 25 package "The demo and some cluster tests on cgroup v2" 'make vm ARGS=cgroup2'
 stage vm-cgroup2-kernel 15 package "The kernel tests on cgroup v2, and with WireGuard" 'make vm ARGS=cgroup2-kernel'

@@ -22,6 +22,7 @@
 #   amd64, arm64    a cross toolchain for that architecture, unless it is this machine's
 #   vm, vm-arm64    QEMU
 #   vm-replicated   QEMU, Python, PostgreSQL, restic and Compose (needs micromamba)
+#   uml             User Mode Linux, built from Debian's kernel source, for the tests on cgroup v2
 #   clients         third-party clients: kubectl, Python's and Rust's
 #   parity          what bench-api installs, and PyYAML
 #   parity-docker   Debian 13's Docker daemon, unpacked into .cache; a registry and PyYAML
@@ -86,7 +87,7 @@ if [ -n "$cluster_directory" ]; then check_before_installing "$cluster_directory
 # An earlier build as root may have left files that the user cannot replace.
 if builds_as_caller && [ -d .cache ]; then chown "$SUDO_UID" .cache; fi
 return_to_builder "${CARGO_TARGET_DIR:-target}" cli/console/node_modules \
-    .cache/{env,env.new,tools,python,mypy,clients,cross,package,released,fuzz,apiserver,compose,dockerd,programs,helm,k9s,s3,kubectl}
+    .cache/{env,env.new,tools,python,mypy,clients,cross,package,released,fuzz,apiserver,compose,dockerd,programs,helm,k9s,s3,kubectl,uml}
 
 "${as_builder[@]}" mkdir -p .cache 2>/dev/null || true
 for directory in .cache ${build:+"${CARGO_TARGET_DIR:-target}"}; do

@@ -1,11 +1,20 @@
 #!/usr/bin/env bash
 # Every test of the workspace. Arguments go to nextest.
+#
+# With --cgroup2 as the first argument, they run in User Mode Linux, whose kernel has only cgroup v2 (testbed/uml/run.sh).
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/env.sh
 
 [ "$(id -u)" = 0 ] || { echo "test: needs root: namespaces, nft and containers are real here" >&2; exit 1; }
 command -v cargo-nextest >/dev/null || { echo "test: needs cargo-nextest: run 'scripts/setup.sh test'" >&2; exit 1; }
+
+is_in_guest=
+if [ "${1:-}" = --cgroup2 ]; then
+    is_in_guest=yes
+    shift
+    [ $# -gt 0 ] || { echo "test: --cgroup2 needs a filter: see 'make test-cgroup2'" >&2; exit 2; }
+fi
 
 # The binaries as well as the tests: clusters of the testbed run the `skein` that was built beside them.
 scripts/build.sh --workspace --all-targets
@@ -20,8 +29,19 @@ if builds_as_caller; then
     trap 'return_to_builder "${CARGO_TARGET_DIR:-target}"/{tmp,nextest} target/nextest' EXIT
 fi
 
-# nextest ends a test after so many periods, so it is enough to stretch their number.
 options=(--locked --workspace)
+if [ -n "$is_in_guest" ]; then
+    # The guest gets a description of the build, so that it never runs cargo.
+    metadata=$(mktemp -d "$PWD/.cache/metadata.XXXXXX")
+    trap 'rm -rf "$metadata"' EXIT
+    "${nextest[@]}" list "${options[@]}" --list-type binaries-only --message-format json >"$metadata/binaries.json"
+    scripts/cargo.sh metadata --locked --no-deps --format-version 1 >"$metadata/cargo.json"
+
+    nextest=(testbed/uml/run.sh cargo-nextest nextest)
+    options=(--binaries-metadata "$metadata/binaries.json" --cargo-metadata "$metadata/cargo.json")
+fi
+
+# nextest ends a test after so many periods, so it is enough to stretch their number.
 if [ -n "${SKEIN_TEST_SLOWDOWN:-}" ]; then
     [[ $SKEIN_TEST_SLOWDOWN =~ ^([1-9][0-9]?|100)$ ]] || { echo "test: set SKEIN_TEST_SLOWDOWN to a whole number from 1 to 100" >&2; exit 2; }
     awk -v factor="$SKEIN_TEST_SLOWDOWN" -v key='terminate-after = ' \
@@ -33,8 +53,8 @@ fi
 # A test that needs one cgroup version says so in its name, and fails without it. A hybrid machine has both.
 skips=()
 missing_versions=()
-[ -e /sys/fs/cgroup/freezer ] || missing_versions+=(v1)
-[ -e /sys/fs/cgroup/cgroup.controllers ] || [ -e /sys/fs/cgroup/unified/cgroup.controllers ] || missing_versions+=(v2)
+[[ -e /sys/fs/cgroup/freezer && -z $is_in_guest ]] || missing_versions+=(v1)
+[[ -e /sys/fs/cgroup/cgroup.controllers || -e /sys/fs/cgroup/unified/cgroup.controllers || -n $is_in_guest ]] || missing_versions+=(v2)
 
 for version in "${missing_versions[@]}"; do
     skips+=(--skip "_needs_cgroup_$version")

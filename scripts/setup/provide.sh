@@ -69,6 +69,7 @@ for purpose in "$@"; do
         docs) prebuilt_cargo_tool mdbook "$MDBOOK" --no-default-features --features search --debug || fail "mdBook could not be built" ;;
         parity-docker | bench-swarm) provide_dockerd ;;
         vm-replicated) provide_rabbitmq ;;
+        uml) testbed/uml/kernel.sh ;;
         clustered) provide_clustered ;;
         clients) other_clients ;;
         programs) third_party_programs ;;

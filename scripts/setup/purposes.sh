@@ -4,7 +4,7 @@
 # The caller sets `purposes`, `build` and `install`.
 
 PURPOSES=(demo soak test check lint console bench bench-api bench-compose bench-swarm bench-volumes bench-backups bench-net package amd64 arm64 vm
-    vm-arm64 vm-replicated clients parity parity-docker programs clustered fuzz docs)
+    vm-arm64 vm-replicated uml clients parity parity-docker programs clustered fuzz docs)
 OLDEST_NODE=18.18
 
 validate_purposes() {
@@ -234,6 +234,16 @@ needs_of() {
             need_program restic
             need "nginx, for a small image of it" nginx any_exists /usr/sbin/nginx
             need "PostgreSQL's server, for a small image of it" postgresql any_exists /usr/lib/postgresql/*/bin/postgres
+            ;;
+        uml)
+            need "an amd64 machine, for User Mode Linux" "" test "$(machine_arch)" = amd64
+            need "apt, to download Debian's kernel source" "" have apt-get
+            need "Debian's archive keys" debian-archive-keyring any_exists /usr/share/keyrings/debian-archive-keyring.gpg
+            need_tool make
+            need_tool flex
+            need_tool bison
+            need_tool bc
+            need_tool xz xz-utils
             ;;
         clients)
             needs_of test

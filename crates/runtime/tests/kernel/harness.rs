@@ -179,10 +179,15 @@ pub async fn poll_until<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>
         .unwrap_or_else(|_| panic!("timed out: {what}"))
 }
 
-/// Whether a process has exited or is a zombie.
+/// Whether a process will never run its program again. An exiting one leaves its cgroup before it is a zombie.
 pub fn is_gone(pid: i32) -> bool {
+    const PF_EXITING: u32 = 0x4;
+
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.is_empty() || stat.contains(") Z ")
+    let Some((_, fields)) = stat.rsplit_once(") ") else { return true };
+    let flags: u32 = fields.split(' ').nth(6).unwrap().parse().unwrap();
+
+    flags & PF_EXITING != 0
 }
 
 fn pids_below(cgroup: &Path) -> Vec<i32> {

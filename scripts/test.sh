@@ -32,8 +32,8 @@ fi
 options=(--locked --workspace)
 if [ -n "$is_in_guest" ]; then
     # The guest gets a description of the build, so that it never runs cargo.
-    metadata=$(mktemp -d "$PWD/.cache/metadata.XXXXXX")
-    trap 'rm -rf "$metadata"' EXIT
+    metadata=$PWD/target/uml
+    mkdir -p "$metadata"
     "${nextest[@]}" list "${options[@]}" --list-type binaries-only --message-format json >"$metadata/binaries.json"
     scripts/cargo.sh metadata --locked --no-deps --format-version 1 >"$metadata/cargo.json"
 

@@ -5,6 +5,7 @@
 
 pub mod addresses;
 mod allocations;
+mod allowance;
 pub mod claims;
 mod dependencies;
 pub mod devices;

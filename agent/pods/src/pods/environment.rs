@@ -11,6 +11,7 @@ use api::typed::{
 };
 use api::{Object, containers};
 
+use super::allowance::Allowance;
 use super::references::{self, DataKind, Reference};
 use super::spec::{PodContext, SpecError};
 use super::volumes::{empty_if_optional, secret_data, text_data};
@@ -37,6 +38,7 @@ pub fn environment(
     }
     env.extend(services.iter().flat_map(service_variables));
 
+    let mut allowance = Allowance::for_variables();
     let set_variable = |env: &mut Vec<(String, String)>, name: String, value: String| {
         env.retain(|(existing_name, _)| *existing_name != name);
         env.push((name, value));
@@ -50,17 +52,20 @@ pub fn environment(
 
         for (key, value) in referenced_entries(reference, context)? {
             if let Ok(value) = String::from_utf8(value) {
-                set_variable(&mut env, format!("{}{key}", source.prefix()), value);
+                let name = format!("{}{key}", source.prefix());
+                allowance.take(name.len() + value.len())?;
+                set_variable(&mut env, name, value);
             }
         }
     }
 
     for variable in container.env() {
-        let value = match variable.value_from() {
-            source if source.exists() => value_from(pod, container, source, context)?,
-            _ => Some(expand_variables(variable.value().unwrap_or(""), &env)),
-        };
-        if let Some(value) = value {
+        let source = variable.value_from();
+        if !source.exists() {
+            let value = expand_variables(variable.value().unwrap_or(""), &env, &mut allowance)?;
+            set_variable(&mut env, variable.name().into(), value);
+        } else if let Some(value) = value_from(pod, container, source, context)? {
+            allowance.take(value.len())?;
             set_variable(&mut env, variable.name().into(), value);
         }
     }
@@ -242,7 +247,11 @@ fn format_map(map: Map<'_, &str>) -> String {
 }
 
 /// `$(NAME)` becomes the variable's value, `$$(NAME)` stays as `$(NAME)`, unknown names stay as they are.
-pub fn expand_variables(text: &str, env: &[(String, String)]) -> String {
+pub fn expand_variables(
+    text: &str,
+    env: &[(String, String)],
+    allowance: &mut Allowance,
+) -> Result<String, SpecError> {
     let mut expansion = String::new();
     let mut rest = text;
     while let Some(dollar_index) = rest.find('$') {
@@ -254,7 +263,10 @@ pub fn expand_variables(text: &str, env: &[(String, String)]) -> String {
             rest = tail;
         } else if let Some((name, tail)) = rest.strip_prefix("$(").and_then(|inner| inner.split_once(')')) {
             match env.iter().find(|(existing_name, _)| existing_name == name) {
-                Some((_, value)) => expansion.push_str(value),
+                Some((_, value)) => {
+                    allowance.take(value.len())?;
+                    expansion.push_str(value);
+                }
                 // The name with its `$(` and `)`.
                 None => expansion.push_str(&rest[..name.len() + 3]),
             }
@@ -266,7 +278,7 @@ pub fn expand_variables(text: &str, env: &[(String, String)]) -> String {
     }
 
     expansion.push_str(rest);
-    expansion
+    Ok(expansion)
 }
 
 #[cfg(test)]
@@ -315,6 +327,31 @@ mod tests {
 
         let url = env.unwrap().into_iter().find(|(name, _)| name == "URL").unwrap().1;
         assert_eq!(url, "http://10.42.0.2/v/$(IP)/$(NONE)");
+    }
+
+    #[test]
+    fn variables_that_double_each_other_are_limited() {
+        let doubled = |count: usize| {
+            let further = vec![json!({"name": "V", "value": "$(V)$(V)"}); count];
+            let variables = [vec![json!({"name": "V", "value": "x"})], further].concat();
+            env_of(json!({"env": variables}))
+        };
+
+        assert!(doubled(17).unwrap().contains(&("V".into(), "x".repeat(1 << 17))));
+        assert!(doubled(60).unwrap_err().to_string().contains("environment variables exceed 16 MiB"));
+    }
+
+    #[test]
+    fn repeated_references_to_a_config_map_are_limited() {
+        let pod = Object(json!({"spec": {}}));
+        let large = |_: &str| Some(Object(json!({"data": {"k": "x".repeat(1 << 20)}})));
+        let whole = json!({"configMapRef": {"name": "c"}});
+        let entry = json!({"name": "A", "valueFrom": {"configMapKeyRef": {"name": "c", "key": "k"}}});
+
+        for container in [json!({"envFrom": vec![whole; 17]}), json!({"env": vec![entry; 17]})] {
+            let result = environment(&pod, Container::new(&container), &context(&large));
+            assert!(matches!(result, Err(SpecError::TooLarge { .. })));
+        }
     }
 
     #[test]

@@ -20,6 +20,7 @@ use images::Digest;
 use runtime::ids::ContainerName;
 use runtime::spec::{ContainerSpec, MountSource, Resources, Security, TmpfsOptions};
 
+use super::allowance::Allowance;
 use super::environment::{environment, expand_variables};
 use super::volumes::mounts;
 pub use sandbox::{sandbox, sysctls};
@@ -33,6 +34,8 @@ pub enum SpecError {
     Missing { kind: &'static str, name: String },
     #[error("{kind} \"{name}\" has no key \"{key}\"")]
     NoKey { kind: &'static str, name: String, key: String },
+    #[error("the container's {subject} exceed {limit_mib} MiB: refer to less data, or less often")]
+    TooLarge { subject: &'static str, limit_mib: usize },
     #[error("cannot get a service account token: {0}")]
     Token(String),
     #[error("{what} is not supported in this release")]
@@ -75,12 +78,18 @@ pub fn container(
     spec.env = environment(pod, container, context)?;
 
     // An empty list leaves the image's value in effect.
-    let expand = |words: List<'_, &str>| {
-        (!words.is_empty())
-            .then(|| words.map(|word| expand_variables(word, &spec.env)).collect::<Vec<String>>())
+    let mut allowance = Allowance::for_arguments();
+    let mut expand = |words: List<'_, &str>| -> Result<Option<Vec<String>>, SpecError> {
+        if words.is_empty() {
+            return Ok(None);
+        }
+        words
+            .map(|word| expand_variables(word, &spec.env, &mut allowance))
+            .collect::<Result<_, _>>()
+            .map(Some)
     };
-    spec.command = expand(container.command());
-    spec.args = expand(container.args());
+    spec.command = expand(container.command())?;
+    spec.args = expand(container.args())?;
 
     spec.working_dir = non_empty(container.working_dir()).map(String::from);
     spec.mounts = mounts(pod, container, &spec.env, context)?;

@@ -19,6 +19,7 @@ use runtime::spec::{
 };
 use serde_json::{Value, json};
 
+use super::allowance::Allowance;
 use super::environment::{downward_api_value, expand_variables};
 use super::references::{self, DataKind, Reference};
 use super::spec::{PodContext, SpecError};
@@ -38,12 +39,14 @@ pub fn mounts(
     context: &PodContext<'_>,
 ) -> Result<Vec<Mount>, SpecError> {
     let is_privileged = container.security_context().privileged() == Some(true);
+    let mut allowance = Allowance::for_files();
     let mounts = container.volume_mounts().map(|mount| {
         let name = mount.name();
         let volume =
             find_volume(pod, name).ok_or_else(|| SpecError::Invalid(format!("volume {name} not found")))?;
 
-        let sub_path = non_empty(mount.sub_path_expr()).map(|path| expand_variables(path, env));
+        let expression = non_empty(mount.sub_path_expr());
+        let sub_path = expression.map(|path| expand_variables(path, env, &mut allowance)).transpose()?;
         if let Some(path) =
             sub_path.as_ref().filter(|path| path.starts_with('/') || path.split('/').any(|part| part == ".."))
         {
@@ -54,7 +57,7 @@ pub fn mounts(
         }
 
         let root = if mount.mount_path().starts_with('/') { "" } else { "/" };
-        let source = mount_source(volume, pod, context)?;
+        let source = mount_source(volume, pod, context, &mut allowance)?;
         Ok(Mount {
             read_only: mount.read_only()
                 || matches!(source, MountSource::Image { .. })
@@ -82,6 +85,7 @@ fn mount_source(
     volume: Volume<'_>,
     pod: &Object,
     context: &PodContext<'_>,
+    allowance: &mut Allowance,
 ) -> Result<MountSource, SpecError> {
     let name = VolumeName::new(volume.name()).map_err(|error| SpecError::Invalid(error.to_string()))?;
     let empty_dir = volume.empty_dir();
@@ -133,10 +137,10 @@ fn mount_source(
         return tmpfs.map(MountSource::Tmpfs).map_err(|error| SpecError::Invalid(error.to_string()));
     }
 
-    let files = match files(volume, pod, context) {
+    let files = match files(volume, pod, context, allowance) {
         // Most containers never read the token that they did not ask for. It appears once it is issued.
         Err(SpecError::Token(_)) if service_accounts::is_automounted(volume) => {
-            files(volume, pod, &PodContext { token: &|_| Ok(None), ..*context })
+            files(volume, pod, &PodContext { token: &|_| Ok(None), ..*context }, allowance)
         }
         result => result,
     };
@@ -194,12 +198,17 @@ fn holds_secrets(volume: Volume<'_>) -> bool {
 }
 
 /// The files of a volume that is generated from other objects or from the pod; `None` for other volumes.
-pub fn files(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Result<Option<Files>, SpecError> {
+fn files(
+    volume: Volume<'_>,
+    pod: &Object,
+    context: &PodContext<'_>,
+    allowance: &mut Allowance,
+) -> Result<Option<Files>, SpecError> {
     if volume.projected().exists() {
         let mode = mode(volume.projected().default_mode(), DEFAULT_MODE);
         let mut projected_files = Files::new();
         for source in volume.projected().sources() {
-            let files = project_source(source, mode, pod, context)?;
+            let files = project_source(source, mode, pod, context, allowance)?;
             projected_files.extend(files.ok_or_else(|| unsupported("a projected", source.json()))?);
         }
 
@@ -208,7 +217,7 @@ pub fn files(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Resu
 
     let source_mode = volume.config_map().default_mode().or(volume.secret().default_mode());
     let mode = mode(source_mode.or(volume.downward_api().default_mode()), DEFAULT_MODE);
-    project_source(VolumeProjection::new(volume.json()), mode, pod, context)
+    project_source(VolumeProjection::new(volume.json()), mode, pod, context, allowance)
 }
 
 fn mode(mode: Option<i64>, default: u32) -> u32 {
@@ -220,6 +229,7 @@ fn project_source(
     default_mode: u32,
     pod: &Object,
     context: &PodContext<'_>,
+    allowance: &mut Allowance,
 ) -> Result<Option<Files>, SpecError> {
     if let Some((reference, items)) = references::of_files(source) {
         let data = match reference.kind {
@@ -229,7 +239,8 @@ fn project_source(
             DataKind::Secret => (context.secret)(reference.name).map(|data_object| secret_data(&data_object)),
         };
 
-        return select_files(reference, empty_if_optional(data, reference)?, items, default_mode).map(Some);
+        let data = empty_if_optional(data, reference)?;
+        return select_files(reference, data, items, default_mode, allowance).map(Some);
     }
 
     let projection = source.service_account_token();
@@ -251,11 +262,10 @@ fn project_source(
 
     let files = source.downward_api().items().map(|item| {
         let value = downward_api_value(pod, None, item.field_ref(), item.resource_field_ref(), context)?;
-        let file = VolumeFile {
-            bytes: value.unwrap_or_default().into(),
-            mode: mode(item.mode(), default_mode),
-            owner: None,
-        };
+        let value = value.unwrap_or_default();
+        allowance.take(value.len())?;
+
+        let file = VolumeFile { bytes: value.into(), mode: mode(item.mode(), default_mode), owner: None };
         Ok((item.path().to_string(), file))
     });
 
@@ -294,8 +304,10 @@ fn select_files(
     data: Data,
     items: List<'_, KeyToPath<'_>>,
     default_mode: u32,
+    allowance: &mut Allowance,
 ) -> Result<Files, SpecError> {
     if items.is_empty() {
+        allowance.take(data.iter().map(|(key, bytes)| key.len() + bytes.len()).sum())?;
         return Ok(data
             .into_iter()
             .map(|(key, bytes)| (key, VolumeFile { bytes, mode: default_mode, owner: None }))
@@ -305,6 +317,7 @@ fn select_files(
     let mut files = Files::new();
     for item in items {
         if let Some(bytes) = data.get(item.key()).cloned() {
+            allowance.take(bytes.len())?;
             files.insert(
                 item.path().into(),
                 VolumeFile { bytes, mode: mode(item.mode(), default_mode), owner: None },
@@ -328,8 +341,9 @@ pub fn generated_files(
 ) -> Vec<(VolumeName, Files)> {
     let whole_mounts = container.volume_mounts().filter(|mount| mount.sub_path().is_empty());
     let names: BTreeSet<&str> = whole_mounts.map(|mount| mount.name()).collect();
+    let mut allowance = Allowance::for_files();
     let volumes = names.into_iter().filter_map(|name| {
-        let files = files(find_volume(pod, name)?, pod, context).ok()??;
+        let files = files(find_volume(pod, name)?, pod, context, &mut allowance).ok()??;
         Some((VolumeName::new(name).ok()?, files))
     });
     volumes.collect()
@@ -341,7 +355,7 @@ mod tests {
 
     fn files_of(volume: Value) -> Result<Option<Files>, SpecError> {
         let pod = Object(json!({"metadata": {"name": "p", "labels": {"b": "2", "a": "1"}}, "spec": {}}));
-        context(|context| files(Volume::new(&volume), &pod, context))
+        context(|context| files(Volume::new(&volume), &pod, context, &mut Allowance::for_files()))
     }
 
     #[test]
@@ -384,6 +398,28 @@ mod tests {
 
         let missing = files_of(json!({"configMap": {"name": "c", "items": [{"key": "x", "path": "x"}]}}));
         assert_eq!(missing, Err(SpecError::NoKey { kind: "configmap", name: "c".into(), key: "x".into() }));
+    }
+
+    #[test]
+    fn repeated_mounts_and_items_of_a_config_map_are_limited() {
+        let large = |_: &str| Some(Object(json!({"data": {"k": "x".repeat(1 << 20)}})));
+        let mount = |item_count: usize, mount_count: usize| {
+            let items = vec![json!({"key": "k", "path": "k"}); item_count];
+            let volume = json!({"name": "v", "configMap": {"name": "c", "items": items}});
+            let pod = Object(json!({"spec": {"volumes": [volume]}}));
+            let container =
+                json!({"volumeMounts": vec![json!({"name": "v", "mountPath": "/v"}); mount_count]});
+
+            context(|context| {
+                let context = PodContext { config_map: &large, ..*context };
+                mounts(&pod, Container::new(&container), &[], &context).map(|mounts| mounts.len())
+            })
+        };
+
+        assert_eq!(mount(0, 100), Ok(100));
+        for (item_count, mount_count) in [(0, 257), (257, 1)] {
+            assert!(matches!(mount(item_count, mount_count), Err(SpecError::TooLarge { .. })));
+        }
     }
 
     #[test]
@@ -431,7 +467,8 @@ mod tests {
         let sources = json!([{"serviceAccountToken": {"path": "token"}}, {"configMap": {"name": "c"}}]);
         let source_of = |name: &str| {
             let volume = json!({"name": name, "projected": {"sources": sources}});
-            context(|context| mount_source(Volume::new(&volume), &Object(json!({})), context))
+            let pod = Object(json!({}));
+            context(|context| mount_source(Volume::new(&volume), &pod, context, &mut Allowance::for_files()))
         };
         assert_eq!(source_of("own"), Err(SpecError::Token("no voter".into())));
 

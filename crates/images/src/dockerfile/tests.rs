@@ -57,6 +57,15 @@ fn variables_are_expanded_once() {
 }
 
 #[test]
+fn replacement_cannot_multiply_a_variable_without_limit() {
+    let variables = [("SHORT".into(), "aaaa".into()), ("LONG".into(), "b".repeat(600_000))];
+    let scope = Scope { variables: variables.into(), escape: '\\' };
+
+    assert!(scope.expand_word("${SHORT/a/$LONG}").is_ok());
+    assert!(scope.expand_word("${SHORT//a/$LONG}").unwrap_err().contains("too long"));
+}
+
+#[test]
 fn last_matching_ignore_rule_wins() {
     let ignore =
         Ignore::parse("# c\r\n/target/\r\n*.md\n!README.md\n**/*.log\n**.tmp\ndocs\n!docs/keep\n\\#*")

@@ -9,6 +9,7 @@ use std::str::Chars;
 const MAX_DEPTH: usize = 32;
 /// The limit on expanded text, which stops variables from growing exponentially.
 const MAX_EXPANDED_BYTES: usize = 1 << 20;
+const TOO_LONG: &str = "the text is too long after variable expansion";
 
 pub type Variables = BTreeMap<String, String>;
 
@@ -100,7 +101,7 @@ impl Scope {
         while let Some(c) = text.next() {
             match (c, quoting) {
                 _ if depth > MAX_DEPTH || out.len() > MAX_EXPANDED_BYTES => {
-                    return Err("the text is too long after variable expansion".into());
+                    return Err(TOO_LONG.into());
                 }
                 ('"', Quoting::Quotes) | ('}', Quoting::Braces) => return Ok(out),
                 ('$', _) => out += &self.expand_variable(text, depth + 1)?,
@@ -151,7 +152,7 @@ impl Scope {
             ('#' | '%', _) => trim_pattern(&value, &word, operator == '#', is_double).into(),
             ('/', _) => {
                 let (old, new) = word.split_once('/').unwrap_or((&word, ""));
-                replace_pattern(&value, old, new, is_double)
+                replace_pattern(&value, old, new, is_double)?
             }
             _ => return Err(format!("unsupported modifier in ${{{name}…}}: use :- :+ :? # % or /")),
         })
@@ -168,7 +169,7 @@ fn trim_pattern<'a>(value: &'a str, pattern: &str, at_front: bool, longest: bool
     rest.unwrap_or(value)
 }
 
-fn replace_pattern(mut value: &str, pattern: &str, new: &str, replaces_all: bool) -> String {
+fn replace_pattern(mut value: &str, pattern: &str, new: &str, replaces_all: bool) -> Result<String, String> {
     let mut out = String::new();
     while let Some(c) = value.chars().next() {
         // Try the longest match at the front.
@@ -177,12 +178,15 @@ fn replace_pattern(mut value: &str, pattern: &str, new: &str, replaces_all: bool
             out.push(c);
             value = &value[c.len_utf8()..];
         } else if replaces_all {
+            if out.len() > MAX_EXPANDED_BYTES {
+                return Err(TOO_LONG.into());
+            }
             out += new;
             value = rest;
         } else {
-            return out + new + rest;
+            return Ok(out + new + rest);
         }
     }
 
-    out
+    Ok(out)
 }

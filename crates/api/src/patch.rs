@@ -1,5 +1,6 @@
 //! Applies JSON patches, merge patches and strategic merge patches. The caller validates the result.
 
+pub mod fuzzing;
 mod json;
 pub(crate) mod strategic;
 pub mod three_way;

@@ -6,6 +6,7 @@ pub use api::manifest::fuzzing::Target;
 pub fn all() -> Vec<Target> {
     [
         api::manifest::fuzzing::TARGETS,
+        api::patch::fuzzing::TARGETS,
         api::protobuf::fuzzing::TARGETS,
         api::stacks::fuzzing::TARGETS,
         raft_store::fuzzing::TARGETS,

@@ -17,6 +17,9 @@ use crate::template::{Template, Values};
 /// Marks a subrequest. If it reaches a route that needs authentication itself, it fails instead of looping.
 pub static SUBREQUEST: HeaderName = HeaderName::from_static("x-skein-auth-subrequest");
 
+/// The default headers repeat the request's URL four times, and it may have 64 KiB.
+const MAX_ADDED_HEADER_BYTES: usize = 512 << 10;
+
 /// An authentication server that the proxy connects to.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AuthServer {
@@ -102,7 +105,7 @@ pub struct Admission {
 }
 
 impl ForwardAuth {
-    /// `None` if a variable makes the URL or a header invalid.
+    /// `None` if a variable makes the URL or a header invalid, or the headers too large.
     pub fn subrequest(&self, values: &Values<'_>) -> Option<Subrequest> {
         let request =
             Request::builder().method(&self.method).uri(self.path_and_query.expand(values)).body(());
@@ -116,8 +119,11 @@ impl ForwardAuth {
         let echoed_names = self.identity_headers.iter().filter(|name| !is_credential(name));
         trusted_headers.remove.extend(echoed_names.cloned());
 
+        let mut remaining_bytes = MAX_ADDED_HEADER_BYTES;
         for (name, template) in &self.request_headers {
-            trusted_headers.set(name.clone(), template.expand(values).parse().ok()?);
+            let value = template.expand(values);
+            remaining_bytes = remaining_bytes.checked_sub(value.len())?;
+            trusted_headers.set(name.clone(), value.parse().ok()?);
         }
 
         // As in nginx, an empty value only removes the header.

@@ -19,6 +19,18 @@ const PROTECTED_HEADERS: [&str; 8] = [
     "upgrade",
 ];
 
+/// Each request pays for every change, and a `HeaderMap` panics beyond some 24,000 names.
+const MAX_HEADERS: usize = 256;
+
+/// Checks the number of headers that a route changes in one place.
+pub fn check_header_count(count: usize) -> Result<(), String> {
+    if count > MAX_HEADERS {
+        return Err(format!("it names more than {MAX_HEADERS} headers: remove some"));
+    }
+
+    Ok(())
+}
+
 /// Parses the name of a header that a route may change.
 pub fn header_name(text: &str) -> Result<HeaderName, String> {
     let name: HeaderName = text.parse().map_err(|_| format!("{text:?} is not a valid header name"))?;

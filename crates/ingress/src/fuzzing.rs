@@ -1,6 +1,7 @@
 //! Fuzz targets for PROXY protocol headers and HTTP framing: no input may cause a panic, and the result does not
 //! depend on how the input is split.
 
+mod requests;
 mod routes;
 
 use api::manifest::fuzzing::Target;
@@ -14,6 +15,7 @@ pub const TARGETS: &[Target] = &[
     ("http-framing", request_seeds, check_framing),
     ("ingress-annotations", routes::annotation_seeds, routes::check_annotations),
     ("gateway-rule", routes::rule_seeds, routes::check_rule),
+    ("ingress-request", requests::seeds, requests::check),
     ("dns-response", dns::fuzzing::seeds, dns::fuzzing::check),
 ];
 

@@ -105,7 +105,8 @@ impl Canary {
     pub fn takes(&self, headers: &HeaderMap) -> bool {
         let by_weight =
             || self.sequence.next_below(self.rules.total_weight.into()) < u64::from(self.rules.weight);
-        self.by_header(headers).or_else(|| self.by_cookie(headers)).unwrap_or_else(by_weight)
+        let cookie_choice = || by_cookie(headers, self.rules.cookie.as_ref()?);
+        self.by_header(headers).or_else(cookie_choice).unwrap_or_else(by_weight)
     }
 
     fn by_header(&self, headers: &HeaderMap) -> Option<bool> {
@@ -115,16 +116,16 @@ impl Canary {
             None => always_or_never(value),
         }
     }
+}
 
-    fn by_cookie(&self, headers: &HeaderMap) -> Option<bool> {
-        let name = self.rules.cookie.as_ref()?;
-        let lines = headers.get_all(COOKIE).into_iter();
-        let mut cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-        let value = cookies
-            .find_map(|cookie| cookie.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))?;
+/// Whether the cookie of this name asks for the canary or declines it.
+pub fn by_cookie(headers: &HeaderMap, name: &str) -> Option<bool> {
+    let lines = headers.get_all(COOKIE).into_iter();
+    let mut cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let value =
+        cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))?;
 
-        always_or_never(value)
-    }
+    always_or_never(value)
 }
 
 fn always_or_never(value: &[u8]) -> Option<bool> {

@@ -6,6 +6,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use crate::origin::Origin;
 
 const NOT_IN_PARAMETERS: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+/// A client can make each of them 64 KiB long.
+const MAX_VARIABLES: usize = 32;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Variable {
@@ -56,11 +58,20 @@ pub struct Values<'a> {
     pub authority: &'a str,
 }
 
+pub fn check_variable_count(text: &str) -> Result<(), String> {
+    if text.matches('$').count() > MAX_VARIABLES {
+        return Err(format!("it has more than {MAX_VARIABLES} variables: remove some"));
+    }
+
+    Ok(())
+}
+
 impl Template {
     pub fn parse(text: &str) -> Result<Template, String> {
         if !text.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ') {
             return Err("it must be one line of ASCII characters".into());
         }
+        check_variable_count(text)?;
 
         let mut pieces = text.split('$');
         let mut parts = vec![Part::Text(pieces.next().unwrap_or("").into())];

@@ -56,6 +56,7 @@ fn ingress(annotations: &[(&str, &str)], rules: &[&str]) -> Object {
 fn add_ingress(routes: &mut Routes, ingress: &Object) -> String {
     let mut lookup = |_: &api::Kind, _: &str, name: &str| match name {
         "headers" => Ok(Object(json!({"data": {"X-Extra": "from a ConfigMap"}}))),
+        "too-many" => Ok(Object(json!({"data": Value::from_iter((0..257).map(|n| (format!("h{n}"), "x")))}))),
         "missing" => Err("not found".into()),
         _ => Ok(Object(json!({"data": {"auth": STANDARD.encode(USERS)}}))),
     };

@@ -1,11 +1,14 @@
-//! The fuzz target for short texts from users: an `AuthenticationConfiguration`, volume options, detach keys and
-//! `/skein/v1` routes. Each parser gets every input.
+//! The fuzz target for short texts from users: an `AuthenticationConfiguration`, volume options, detach keys, reboot
+//! windows, Docker's updates and GPU requests, names in messages, and `/skein/v1` routes. Each parser gets every input.
 
 use agent_objects::access::oidc::configuration::Configuration;
+use api::Object;
 use api::nfs::{self, DriverOptions};
-use api::skein_v1::Endpoint;
+use api::skein_v1::{Endpoint, RebootWindow};
+use docker_compat::create::update::Update;
 use docker_compat::detach_keys::DetachKeys;
 use docker_compat::driver::Driver;
+use docker_compat::{devices, wording};
 use hyper::Method;
 use serde_json::{Value, json};
 
@@ -27,6 +30,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
         "v3,user,exec,timeo=600,sec=sys,mounthost=192.0.2.1,sloppy,x-systemd.automount",
         "ctrl-a,d,DEL",
         "repositories/team/app",
+        "Fri-Mon,wednesday 23:00-02:30 Europe/Berlin",
+        r#"{"Memory": 67108864, "MemorySwap": -1, "NanoCpus": 500000000, "RestartPolicy": {"Name": "always"}}"#,
+        "driver=nvidia,count=2,capabilities=gpu",
     ];
 
     texts.map(Vec::from).into()
@@ -40,6 +46,10 @@ pub fn check(bytes: &[u8]) -> Result<bool, String> {
         check_authentication(&text)?,
         check_nfs_options(&text)?,
         check_detach_keys(&text)?,
+        check_reboot_window(&text)?,
+        is_container_update(&text),
+        devices::parse_gpus(&text).is_ok(),
+        wording::for_containers(&text) != text,
         are_volume_options(&text),
         methods.iter().any(|method| Endpoint::parse(method, &text).is_some()),
     ];
@@ -74,6 +84,25 @@ fn check_detach_keys(text: &str) -> Result<bool, String> {
     }
 
     Ok(true)
+}
+
+fn check_reboot_window(text: &str) -> Result<bool, String> {
+    let Ok(window) = text.parse::<RebootWindow>() else { return Ok(false) };
+
+    match window.to_string().parse::<RebootWindow>() {
+        Ok(stored) if stored == window => Ok(true),
+        other => Err(format!("the stored window {window} reads as {other:?}")),
+    }
+}
+
+fn is_container_update(text: &str) -> bool {
+    let Ok(request) = serde_json::from_str(text) else { return false };
+    let Ok(update) = Update::parse(request) else { return false };
+
+    let container = json!({"name": "web", "resources": {"limits": {"cpu": "1", "memory": "32Mi"}}});
+    update
+        .apply(&mut Object(json!({"metadata": {"name": "web"}, "spec": {"containers": [container]}})))
+        .is_ok()
 }
 
 /// Each line is one `KEY=VALUE` option.

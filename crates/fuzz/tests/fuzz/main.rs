@@ -134,6 +134,7 @@ macro_rules! fuzz_tests {
 
 fuzz_tests! {
     manifests_survive_mutation: "manifest",
+    patches_survive_mutation: "patch",
     protobuf_bodies_survive_mutation: "protobuf",
     commands_survive_mutation: "command",
     batches_survive_mutation: "batch",
@@ -184,6 +185,7 @@ fuzz_tests! {
     stack_templates_survive_mutation: "stack-template",
     http_framing_survives_mutation: "http-framing",
     ingress_annotations_survive_mutation: "ingress-annotations",
+    ingress_requests_survive_mutation: "ingress-request",
     gateway_rules_survive_mutation: "gateway-rule",
     scenarios_survive_mutation: "scenario",
     gossip_envelopes_survive_mutation: "gossip-envelope",

@@ -144,6 +144,10 @@ impl MirrorFilter {
 
 impl HeaderModifier {
     fn add_to(&self, filter: &mut HeaderFilter) -> Result<(), String> {
+        let earlier_changes = filter.remove.len() + filter.add.len();
+        filters::check_header_count(earlier_changes + self.remove.len() + self.set.len() + self.add.len())
+            .map_err(|why| format!("a header modifier is invalid: {why}"))?;
+
         for name in &self.remove {
             filter.remove.push(filters::header_name(name)?);
         }
@@ -204,4 +208,24 @@ fn path(text: &str) -> Result<String, String> {
     }
 
     Err(format!("the path {text:?} must start with a slash, and contain no space, query or fragment"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn changes_of_all_header_modifiers_are_limited_together() {
+        let headers = vec![json!({"name": "a", "value": "b"}); 16];
+        let filter = json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"add": headers}});
+        let problem_of = |count: usize| {
+            let specs: Vec<FilterSpec> = serde_json::from_value(json!(vec![&filter; count])).unwrap();
+            of_backend(&specs).err()
+        };
+
+        assert_eq!(problem_of(16), None);
+        assert!(problem_of(17).unwrap().contains("more than 256 headers"));
+    }
 }

@@ -17,6 +17,7 @@ use crate::passwords::Users;
 use crate::routes::Lookup;
 use crate::settings::{CONNECT_TIMEOUT, Protocol, REQUEST_URI, RESPONSE_TIMEOUT, Settings};
 use crate::split::CanaryRules;
+use crate::template;
 
 const RANGES_FORMAT: &str = "CIDR ranges such as 192.0.2.0/24,198.51.100.7";
 const ACCESS_ANNOTATIONS: [&str; 5] =
@@ -31,6 +32,8 @@ impl<'a> Annotations<'a> {
         let read_timeout = self.seconds("proxy-read-timeout")?;
         let send_timeout = self.seconds("proxy-send-timeout")?;
         let body_size = self.read("proxy-body-size", "a size such as 8m", parse_size)?;
+
+        self.check_variable_count("permanent-redirect")?;
         let parse_redirect = |text: &str| {
             let has_other_variables = text.trim_end_matches(REQUEST_URI).contains('$');
             if has_other_variables { None } else { parse_target(text) }
@@ -100,6 +103,7 @@ impl<'a> Annotations<'a> {
     }
 
     pub fn rewrite_target(self) -> Result<Option<String>, String> {
+        self.check_variable_count("rewrite-target")?;
         self.read("rewrite-target", "a path such as /$2", parse_target)
     }
 
@@ -167,7 +171,12 @@ impl<'a> Annotations<'a> {
         self.read(name, "\"true\" or \"false\"", |text| text.to_ascii_lowercase().parse().ok())
     }
 
-    /// The data of the ConfigMap that an annotation names.
+    fn check_variable_count(self, name: &str) -> Result<(), String> {
+        template::check_variable_count(self.text(name).unwrap_or(""))
+            .map_err(|why| format!("{NGINX_PREFIX}{name} is invalid: {why}"))
+    }
+
+    /// The headers in the ConfigMap that an annotation names.
     pub fn config_map_entries(
         self,
         name: &str,
@@ -182,6 +191,7 @@ impl<'a> Annotations<'a> {
 
         let config_map = lookup(ConfigMap::KIND, namespace, config_map_name)?;
         let entries = config_map.0["data"].as_object().into_iter().flatten();
+        filters::check_header_count(entries.clone().count())?;
 
         Ok(entries.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.trim().into()))).collect())
     }

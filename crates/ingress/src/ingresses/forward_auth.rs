@@ -182,7 +182,10 @@ fn request_headers(
     }
 
     let directives = annotations.text("auth-snippet").unwrap_or("").split(';').map(str::trim);
-    for directive in directives.filter(|directive| !directive.is_empty()) {
+    let directives = directives.filter(|directive| !directive.is_empty());
+    filters::check_header_count(directives.clone().count()).map_err(invalid("auth-snippet"))?;
+
+    for directive in directives {
         let (name, value) = parse_directive(directive).map_err(invalid("auth-snippet"))?;
 
         // The proxy already removes the headers that cannot be changed, such as `Content-Length`.
@@ -213,6 +216,7 @@ fn identity_headers(annotations: Annotations<'_>) -> Result<Vec<HeaderName>, Str
         if !headers.contains(&header) {
             headers.push(header);
         }
+        filters::check_header_count(headers.len())?;
     }
 
     Ok(headers)

@@ -31,7 +31,8 @@ type Failure = &'static str;
 
 const UNREACHABLE: Failure = "the authentication server is unavailable";
 const LOOP: Failure = "the authentication server needs authentication itself";
-const INVALID_URL: Failure = "the URL of the authentication server is invalid for this request";
+const INVALID_URL: Failure =
+    "the URL or the headers for the authentication server are invalid for this request";
 
 impl Proxy {
     /// The error is the response for a request that is not admitted.

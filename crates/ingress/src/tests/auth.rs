@@ -152,14 +152,33 @@ async fn ignored_auth_url_stays_ignored() {
     assert_eq!(serve_ingresses(&[app]).await.outcome("a.test/", "").await, "app");
 }
 
+#[tokio::test]
+async fn headers_that_multiply_a_long_url_are_not_sent() {
+    let snippet = format!("proxy_set_header A {};", "$uri".repeat(32)).repeat(8);
+    let site = protected(&[LOGIN_URL, ("auth-snippet", &snippet)]).await;
+
+    assert_eq!(site.outcome("a.test/", SIGNED_IN).await, "app");
+    assert_eq!(site.outcome(&format!("a.test/{}", "a".repeat(2100)), SIGNED_IN).await, "500");
+}
+
 #[test]
 fn unusable_settings_fail_closed() {
+    let variables = format!("/{}", "$request_uri".repeat(33));
+    let directives = "proxy_set_header A b;".repeat(257);
+    let names: String = (0..257).map(|n| format!("h{n},")).collect();
+
     for (name, text, expected) in [
         ("auth-snippet", "proxy_pass_request_body on;", "only proxy_set_header"),
         ("auth-response-headers", "Content-Length", "cannot be changed"),
         ("auth-proxy-set-headers", "other/headers", "in another namespace"),
         ("auth-proxy-set-headers", "missing", "not found"),
         ("auth-signin", "https://sso.test/$geo", "$geo is not supported"),
+        ("auth-signin", &variables, "more than 32 variables"),
+        ("rewrite-target", &variables, "more than 32 variables"),
+        ("permanent-redirect", &variables, "more than 32 variables"),
+        ("auth-proxy-set-headers", "too-many", "more than 256 headers"),
+        ("auth-snippet", &directives, "more than 256 headers"),
+        ("auth-response-headers", &names, "more than 256 headers"),
     ] {
         let mut routes = Routes::default();
         let problems = add_ingress(&mut routes, &ingress(&[LOGIN_URL, (name, text)], &[" Prefix /"]));

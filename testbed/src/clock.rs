@@ -29,7 +29,7 @@ pub fn poll_with_back_off<T>(timeout: Duration, mut check: impl FnMut() -> Optio
         }
 
         let interval = (check_started.elapsed() * 4).min(started.elapsed() / 10);
-        std::thread::sleep(interval.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL));
+        std::thread::sleep(interval.clamp(MIN_POLL_INTERVAL, slowdown::stretch(MAX_POLL_INTERVAL)));
     }
 }
 

@@ -5,10 +5,12 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
+use testbed::slowdown::stretch;
 
 const CHECKERS: [&str; 12] = [
     "writes",
@@ -59,6 +61,11 @@ fn run_scenario(name: &str, text: &str) -> Run {
     let file = directory(name).join("scenario.yaml");
     fs::write(&file, format!("manifests: ['{}']\n{text}", web.display())).unwrap();
     run_testbed(name, &["run", file.to_str().unwrap()])
+}
+
+/// The fields that set a probe's interval and timeout, for this machine.
+fn pace(interval: Duration, timeout: Duration) -> String {
+    format!("every: {}ms, timeout: {}ms", stretch(interval).as_millis(), stretch(timeout).as_millis())
 }
 
 impl Run {
@@ -112,24 +119,29 @@ fn sabotage_fails_every_targeted_checker() {
 
 #[test]
 fn scenario_passes_with_every_kind_of_probe() {
-    let run = run_scenario(
-        "holds",
+    // Most of these probes start processes, which would saturate a slow machine at the usual rate.
+    let often = pace(Duration::from_millis(100), Duration::from_secs(2));
+    let seldom = pace(Duration::from_millis(500), Duration::from_secs(2));
+    let client = pace(Duration::from_secs(2), Duration::from_secs(20));
+
+    let scenario = format!(
         "probes:
-  - {http: 'http://any-node:30080/', expect: hello from web}
-  - {tcp: 'any-node:30080'}
-  - {dns: web, expect: 10.43.}
-  - {command: 'curl -s --noproxy \"*\" -m 1 10.77.0.11:30080 || curl -s --noproxy \"*\" 10.77.0.12:30080'}
-  - {name: client, command: 'test -S $SKEIN_SOCKET && kubectl get --raw /version', every: 2s, timeout: 20s}
-  - {name: inner-http, http: 'http://web/', expect: hello}
-  - {name: inner-tcp, tcp: 'web:80'}
-  - {name: inner-command, command: 'wget -qO- web | grep hello', from: cluster}
+  - {{http: 'http://any-node:30080/', expect: hello from web, {often}}}
+  - {{tcp: 'any-node:30080', {often}}}
+  - {{dns: web, expect: 10.43., {seldom}}}
+  - {{command: 'curl -s --noproxy \"*\" -m 1 10.77.0.11:30080 || curl -s --noproxy \"*\" 10.77.0.12:30080', {seldom}}}
+  - {{name: client, command: 'test -S $SKEIN_SOCKET && kubectl get --raw /version', {client}}}
+  - {{name: inner-http, http: 'http://web/', expect: hello, {seldom}}}
+  - {{name: inner-tcp, tcp: 'web:80', {seldom}}}
+  - {{name: inner-command, command: 'wget -qO- web | grep hello', from: cluster, {seldom}}}
 timeline:
-  - {at: 1s, do: kill leader}
-  - {at: 3s, do: check-freshness}
-  - {at: 4s, do: skein wait --for=condition=Available deployment/web --timeout=60s}
+  - {{at: 1s, do: kill leader}}
+  - {{at: 3s, do: check-freshness}}
+  - {{at: 4s, do: skein wait --for=condition=Available deployment/web --timeout=60s}}
 duration: 7s
-budget: 60s",
+budget: 60s"
     );
+    let run = run_scenario("holds", &scenario);
 
     assert_eq!((run.code, run.checks("passed").len()), (Some(0), 10), "{}", run.output);
     assert_eq!((&run.report["version"], run.event_count("fault")), (&Value::from(1), 1));

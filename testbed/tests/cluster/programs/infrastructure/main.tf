@@ -6,7 +6,7 @@ terraform {
 }
 
 provider "kubernetes" {
-  ignore_annotations = ["^skein\\.dev/(served|replaces-traefik|holder|network-of-pods)$"]
+  ignore_annotations = ["^skein\\.dev/(served|borrowed-hosts|replaces-traefik|holder|network-of-pods)$"]
 }
 
 variable "replicas" { default = 1 }

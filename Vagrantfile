@@ -1,4 +1,4 @@
-# Three Debian 12 machines with skein's package, for trying it by hand: `make box`, `vagrant up`, `vagrant ssh skein1`.
+# Three Debian 12 machines with skein's package, for trying it by hand: `sudo make box`, `vagrant up`, `vagrant ssh skein1`.
 #
 # That box is built here, for libvirt; with VirtualBox, or after `make package` alone, Debian's is downloaded.
 # SKEIN_EMULATE=1 is for a host whose KVM does not work. Nothing automatic runs this file: `make vm` makes its own machines.
@@ -8,7 +8,7 @@ package = Dir["#{__dir__}/target/dist/skein_*.deb"].max
 binary = "#{__dir__}/target/dist/skein"
 # `make release` alone will do, too.
 files = package ? [package] : File.exist?(binary) ? [binary, "#{__dir__}/packaging/skein.service"] : []
-abort "There is nothing to install: run 'make box' first." if files.empty? && %w[up provision].include?(ARGV[0])
+abort "There is nothing to install: run 'sudo make box' first." if files.empty? && %w[up provision].include?(ARGV[0])
 
 Vagrant.configure("2") do |config|
   config.vm.box = "debian/bookworm64"

@@ -13,6 +13,7 @@
 //! - It accepts `numgen` neither in a mark expression nor in a concatenation, so a `vmap` jumps to a chain
 //!   for each endpoint slot.
 //! - The JSON listing omits a table's comment, so the layout's version is the name of an empty chain.
+//! - Its receive buffer is too small for the errors about 200 commands, but it enlarges the buffer for longer scripts.
 //! - Priority names such as `dstnat` are rejected in the output hook.
 
 mod isolation;
@@ -37,6 +38,10 @@ const TIMEOUT_MS: u16 = 30_000;
 const MAX_HISTORY_BYTES: usize = 8 << 20;
 /// After a crash, this many scripts run in isolation before the faster normal mode is tried again.
 const ISOLATED_SCRIPTS: u64 = 1000;
+/// What nft reports instead of the kernel's errors if these overflow its receive buffer.
+const OVERFLOW_MESSAGE: &str = "No buffer space available";
+/// With so many commands, nft enlarges that buffer beyond Linux's default of 208 KiB.
+const PADDING_COMMANDS: usize = 256;
 
 /// Why a script had no effect.
 #[derive(Debug, thiserror::Error)]
@@ -98,7 +103,17 @@ impl Drop for Process {
 impl Session {
     /// Runs a script of one line: one transaction.
     pub fn run(&mut self, script: &str) -> Result<(), NftError> {
-        self.run_with_crash_fallback(script, Self::run_interactively)
+        match self.run_with_crash_fallback(script, Self::run_interactively) {
+            Err(NftError::Refused(error)) if error.contains(OVERFLOW_MESSAGE) => {
+                // The unread errors would make this process fail its next script.
+                self.process = None;
+
+                // The transaction has failed. A longer one with the same effect reveals why.
+                let padding = format!("; add table inet {TABLE_NAME}").repeat(PADDING_COMMANDS);
+                self.run_in_new_process(&format!("{}{padding}", script.trim_end()))
+            }
+            result => result,
+        }
     }
 
     /// Runs the script, in isolation if nft crashes or has crashed recently. It crashes before it changes anything.
@@ -345,5 +360,21 @@ mod tests {
         assert_eq!(script_error("Error: syntax error, unexpected @\n"), None);
         let refused = "Error: Could not process rule: File exists\nadd element …\n   ^^^\nError: syntax error, unexpected @\n";
         assert_eq!(script_error(refused).as_deref(), Some("Error: Could not process rule: File exists"));
+    }
+
+    #[test]
+    fn the_reason_is_reported_for_a_script_of_any_length_needs_root() {
+        // Only this thread, and the processes that it starts, enter the namespace.
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+
+        let mut owner = Session::default();
+        owner.run("add table inet skein { flags owner; }").unwrap();
+
+        let mut session = Session::default();
+        for count in (100..=260).step_by(20) {
+            let rules = "; add rule inet skein c ip saddr 192.0.2.1 tcp dport 80 accept".repeat(count);
+            let error = session.run(&format!("add chain inet skein c{rules}")).unwrap_err().to_string();
+            assert!(error.ends_with("Operation not permitted"), "{count} rules: {error}");
+        }
     }
 }

@@ -10,7 +10,7 @@ use crate::desired::{Desired, LocalNode, NodeName};
 use crate::kernel::apply::{Applier, ApplyError, configure_sysctls, keep_half_closed_connections};
 use crate::kernel::observe::{ObserveError, observe};
 use crate::net::Ipv4Net;
-use crate::observed::{HostTraits, Observed};
+use crate::observed::{HostTraits, Observed, Route};
 use crate::plan::{Planner, plan, rules};
 use crate::table::{layout, script};
 
@@ -170,7 +170,10 @@ impl Worker {
                         .failures
                         .push(Failure { subject: step.subject.clone(), reason: error.to_string().into() });
 
-                    if step.subject != Subject::Node {
+                    // A network works without its unreachable route, whose place another program's route may have taken.
+                    let is_optional =
+                        matches!(step.action, Action::PutRoute { route: Route::Unreachable, .. });
+                    if step.subject != Subject::Node && !is_optional {
                         failed_subjects.insert(step.subject);
                     }
                 }

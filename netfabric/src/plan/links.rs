@@ -309,6 +309,11 @@ impl DesiredLinks {
         }
 
         self.reconcile_overlays(draft);
+
+        // Before the addresses: the kernel replies to other nodes' probes at once, and would use the default route.
+        let unreachable_routes = self.routes.iter().filter(|(_, (_, route))| *route == Route::Unreachable);
+        self.put_routes(unreachable_routes, draft);
+
         self.reconcile_addresses(draft);
         self.attach_pods(draft);
         self.reconcile_neighbours(draft);

@@ -13,7 +13,7 @@ use super::samples::{desired, empty_host, peer, pod, service};
 use crate::action::{Action, Reason, Subject};
 use crate::desired::{Desired, Endpoint, HostPort, LocalPod, Protocol};
 use crate::net::{LinkName, Mac};
-use crate::observed::{Frontend, Observed};
+use crate::observed::{Frontend, Observed, Route};
 use crate::table::Element;
 
 fn plan_and_apply(desired: &Desired, observed: &mut Observed) -> Vec<Action> {
@@ -35,6 +35,21 @@ fn second_plan_is_empty() {
     let mut observed = empty_host();
     assert!(!plan_and_apply(&desired(), &mut observed).is_empty());
     assert_settled(&desired(), &observed);
+}
+
+#[test]
+fn no_reply_from_an_overlay_address_takes_the_default_route() {
+    let state = desired();
+    let mut observed = empty_host();
+
+    for step in plan(&state, &observed).steps {
+        observed.absorb(&step.action);
+
+        let is_guarded = observed.routes.get(&state.networks[0].cidr) == Some(&Route::Unreachable);
+        assert!(is_guarded || observed.addresses.is_empty(), "after {:?}", step.action);
+    }
+
+    assert!(!observed.addresses.is_empty());
 }
 
 #[test]

@@ -22,8 +22,13 @@ fail() {
 [ "$EUID" = 0 ] || fail "needs root, so that the guest can read all files"
 [ -x $KERNEL ] || fail "there is no kernel: run 'scripts/setup.sh uml'"
 
+# A run locks its directory as soon as it has created it, so an older one without a lock is that of a killed run.
 mkdir -p target/uml
+find target/uml -maxdepth 1 -name 'guest.*' -mmin +1 -exec flock --nonblock {} rm -rf {} \;
+
 exchange=$(mktemp -d "$PWD/target/uml/guest.XXXXXX")
+exec {lock}<"$exchange"
+flock "$lock"
 trap 'rm -rf "$exchange"' EXIT
 trap 'exit 130' INT TERM
 [[ $exchange != *[[:space:],]* ]] || fail "the kernel cannot be given a path with a space or a comma: move the checkout"

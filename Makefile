@@ -162,8 +162,8 @@ leaks: ## Create and delete pods, with and without an agent, and check for leake
 	@$(SETUP_TESTS)
 	@SKEIN_TEST_PODS=$(PODS) scripts/test.sh -E 'test(many_pods)' --success-output immediate
 
-vm: ## Test packaging, shutdown, power loss, other software on the host, and the demo and tests on cgroup v2, in QEMU VMs (needs root; ARGS: upgrade upgrade-data upgrade-features takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs encryption debian13 selinux arm64 minimal host volumes docker kubelet cgroup2 cgroup2-kernel)
-	@$(SETUP_CLUSTER) vm package $(if $(filter docker cgroup2%,$(or $(ARGS),cgroup2)),test) $(if $(filter upgrade-features,$(or $(ARGS),upgrade-features)),vm-replicated)
+vm: ## Test packaging, shutdown, power loss, other software on the host, and the demo and tests on cgroup v2, in QEMU VMs (needs root; ARGS: upgrade upgrade-data upgrade-features upgrade-previous takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs encryption debian13 selinux arm64 minimal host volumes docker kubelet cgroup2 cgroup2-kernel)
+	@$(SETUP_CLUSTER) vm package $(if $(filter docker cgroup2%,$(or $(ARGS),cgroup2)),test) $(if $(filter upgrade-features upgrade-previous,$(or $(ARGS),upgrade-features)),vm-replicated)
 	@ARCH= scripts/package.sh
 	$(if $(filter arm64,$(or $(ARGS),arm64)),@scripts/setup.sh vm-arm64 arm64 && ARCH=arm64 SKEIN_BIN= scripts/package.sh)
 	@$(ENV); testbed/vm/checks.sh $(ARGS)

@@ -84,6 +84,8 @@ stage fuzz-guided 35 "" "Coverage-guided fuzzing of the hand-written parsers" 'm
 stage vm-upgrade 10 "package build-1b41fc6" "skein upgrade and its rollback, under systemd" 'make vm ARGS=upgrade'
 stage vm-upgrade-data 10 "package build-ab0409d" "An upgrade under load, and a power loss" 'make vm ARGS=upgrade-data'
 stage vm-upgrade-features 15 "package build-469c8bf" "New features on an upgraded cluster's data" 'make vm ARGS=upgrade-features'
+stage vm-upgrade-previous 20 "package build-d64dd23" "An upgrade from 0.3.0 during a key rotation, and that release's CLI and examples" \
+    'make vm ARGS=upgrade-previous'
 stage rpm 1 package "Installation, upgrade and removal of the .rpm, in a scratch root" 'scripts/setup.sh demo && scripts/rpm-test.sh'
 stage vm-package 5 package "Installation and removal of the package" 'make vm ARGS="takeover removal"'
 stage vm-cluster 20 package "The README's example, devices, memory, drills, shutdown and power loss" \

@@ -9,9 +9,9 @@
 set -euo pipefail
 PATIENCE=${PATIENCE:-$((3 * ${SKEIN_TEST_SLOWDOWN:-1}))}
 cd "$(dirname "$0")/../.."
-# The first five, and nfs and all after it, have machines of their own. Each of the others goes on with what those before have left; host2 is a stranger afterwards.
+# The first six, and nfs and all after it, have machines of their own. Each of the others goes on with what those before have left; host2 is a stranger afterwards.
 # A new check also belongs in one of the vm stages of .ci/stages.sh.
-checks=(upgrade upgrade-data upgrade-features takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs encryption debian13 selinux arm64 minimal host volumes docker kubelet cgroup2 cgroup2-kernel)
+checks=(upgrade upgrade-data upgrade-features upgrade-previous takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs encryption debian13 selinux arm64 minimal host volumes docker kubelet cgroup2 cgroup2-kernel)
 for check in "$@"; do
     [[ " ${checks[*]} " = *" $check "* ]] || { echo "vm: there is no check '$check', only: ${checks[*]}" >&2; exit 2; }
 done
@@ -23,6 +23,7 @@ work=$(mktemp -d /var/tmp/skein-vm.XXXXXX)
 . testbed/vm/systems.sh
 . testbed/vm/upgrade.sh
 . testbed/vm/upgrade-features.sh
+. testbed/vm/upgrade-previous.sh
 . testbed/vm/nfs.sh
 . testbed/vm/encryption.sh
 . testbed/vm/minimal-check.sh
@@ -42,7 +43,7 @@ busybox_image() {
     [ "$1" = amd64 ] || from=$(find ".cache/cross/$1" -type f -path '*/bin/busybox')
     mkdir -p "$root/bin" "$root/www" "$work/archive"
     cp "$from" "$root/bin/"
-    for applet in sh sleep tail httpd trap cat hostname head wc mkdir mount ping grep; do ln -sf busybox "$root/bin/$applet"; done
+    for applet in sh sleep tail httpd trap cat hostname head wc mkdir mount ping grep wget; do ln -sf busybox "$root/bin/$applet"; done
     echo here >"$root/www/index.html"
     layer=$work/archive/layer.tar
     tar -C "$root" -cf "$layer" .

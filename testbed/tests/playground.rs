@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use testbed::{clock, small_image};
+use testbed::{clock, slowdown, small_image};
 
 use support::cases::{cases, run_in_order};
 
@@ -25,12 +25,21 @@ struct Playground {
     root: tempfile::TempDir,
 }
 
+/// A link saves time and space, but cannot cross file systems.
+fn link_or_copy(from: &Path, to: &Path) {
+    if std::fs::hard_link(from, to).is_err() {
+        std::fs::copy(from, to).unwrap();
+    }
+}
+
 impl Playground {
     fn new() -> Playground {
         let root = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let built = Path::new(env!("CARGO_BIN_EXE_testbed"));
-        std::fs::hard_link(built, root.path().join("skein-testbed")).unwrap();
-        std::fs::hard_link(built.with_file_name("skein"), root.path().join("skein")).unwrap();
+        let testbed = Path::new(env!("CARGO_BIN_EXE_testbed"));
+        let skein = std::env::var_os("SKEIN_BIN").map_or(testbed.with_file_name("skein"), PathBuf::from);
+
+        link_or_copy(testbed, &root.path().join("skein-testbed"));
+        link_or_copy(&skein, &root.path().join("skein"));
         Playground { root }
     }
 
@@ -42,6 +51,7 @@ impl Playground {
     fn program(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new(program);
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap()).env("HOME", self.root.path());
+        command.env("SKEIN_TEST_SLOWDOWN", slowdown::factor().unwrap().to_string());
         command.current_dir(self.root.path());
         command
     }

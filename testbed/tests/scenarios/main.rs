@@ -120,9 +120,9 @@ fn sabotage_fails_every_targeted_checker() {
 #[test]
 fn scenario_passes_with_every_kind_of_probe() {
     // Most of these probes start processes, which would saturate a slow machine at the usual rate.
-    let often = pace(Duration::from_millis(100), Duration::from_secs(2));
-    let seldom = pace(Duration::from_millis(500), Duration::from_secs(2));
-    let client = pace(Duration::from_secs(2), Duration::from_secs(20));
+    let often = pace(Duration::from_millis(250), Duration::from_secs(2));
+    let seldom = pace(Duration::from_secs(2), Duration::from_secs(2));
+    let client = pace(Duration::from_secs(5), Duration::from_secs(20));
 
     let scenario = format!(
         "probes:

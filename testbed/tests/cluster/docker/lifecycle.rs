@@ -125,7 +125,7 @@ pub fn paused_container_is_frozen(world: &World) {
     assert!(!is_counting(&user, "p"));
 
     user.run("skein unpause p");
-    assert!(is_counting(&user, "p"));
+    world.until("it counts again", || is_counting(&user, "p"));
 
     world.until("its checks have resumed", || state_field(&user, "p", "Health.Status") == "healthy");
     assert_eq!(
@@ -212,7 +212,7 @@ fn states_survive_agent_kill_and_reboot() {
     host.stop_agent(Signal::SIGKILL).unwrap();
     host.start_agent().unwrap();
     world.until("the agent is back", || user.exit_and_output("skein exec checked true").0 == 0);
-    assert!(is_counting(&user, "checked"), "the detached command outlives the agent");
+    world.until("the detached command outlives the agent", || is_counting(&user, "checked"));
     assert_eq!(user.run(&size), paused_size, "not thawed even briefly");
 
     world.until("the running container has the port", || {
@@ -241,7 +241,7 @@ fn states_survive_agent_kill_and_reboot() {
     host.boot().unwrap();
     host.start_agent().unwrap();
     world.until("the node is back", || states() == "running exited exited created running exited");
-    assert!(is_counting(&user, "paused"));
+    world.until("the paused one counts again", || is_counting(&user, "paused"));
 
     let listing = user.run("skein get pod checked");
     assert!(listing.contains("Interrupted"), "{listing}");

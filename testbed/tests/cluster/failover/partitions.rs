@@ -1,6 +1,9 @@
 //! A short network partition does not harm workloads.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
+use testbed::slowdown::stretch;
 
 use crate::support::faults::{isolate, until_member_state};
 use crate::support::shell::srv_file;
@@ -93,7 +96,8 @@ fn short_partition_spares_or_stops_pods_gracefully() {
     until_member_state(&world, victim, "dead");
 
     let path = "/api/v1/namespaces/default/pods/database-0";
-    let deleted_pod = world.api(0).delete(&format!("{path}?gracePeriodSeconds=8")).unwrap();
+    let grace_seconds = stretch(Duration::from_secs(8)).as_secs();
+    let deleted_pod = world.api(0).delete(&format!("{path}?gracePeriodSeconds={grace_seconds}")).unwrap();
     let grace_end: jiff::Timestamp =
         deleted_pod["metadata"]["deletionTimestamp"].as_str().unwrap().parse().unwrap();
     world.until("the grace period has passed for the cluster", || agent_cluster::clock::wall() > grace_end);

@@ -71,7 +71,8 @@ fn large_workload_neither_delays_a_small_one_nor_restarts_a_neighbor() {
     // Pods that still wait can be deleted.
     expect_success(world, 0, "skein delete replicaset large --wait=false");
     world.until("the neighbor is probed again", || srv_file(world, 0, "order").contains("probed"));
-    assert_eq!(srv_file(world, 0, "order").matches("neighbor").count(), 1);
+    let neighbor_starts = srv_file(world, 0, "order").matches("neighbor").count();
+    assert_eq!(neighbor_starts, 1, "{}", expect_success(world, 0, "skein events | grep neighbor"));
 
     world.until("the large workload is gone", || world.get_list(0, "pods").len() == SMALL + 1);
 }

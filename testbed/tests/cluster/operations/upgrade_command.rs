@@ -34,8 +34,11 @@ fn upgrade_installs_only_a_valid_binary() {
     world.apply(0, &web_deployment("web", 2));
     world.until("they run", || world.running_pod_nodes(0, "web").len() == 2);
 
-    let containers = || [0, 1].map(|host| sh(world, host, "grep -ls 'h[t]tpd' /proc/[0-9]*/cmdline | sort"));
+    // A container is running before its shell has started the server.
+    let containers = || [0, 1].map(|host| sh(world, host, "grep -ls '^httpd' /proc/[0-9]*/cmdline | sort"));
+    world.until("each node has a server", || containers().iter().all(|processes| !processes.is_empty()));
     let original_containers = containers();
+
     let version = sh(world, 0, "skein version");
     let commit = version.trim().rsplit_once(") commit ").unwrap().1.replace("unknown", "<unknown>");
     assert_eq!(builds(world, 0), vec![format!("{} {commit}", env!("CARGO_PKG_VERSION")); 2]);
@@ -81,7 +84,7 @@ fn upgrade_installs_only_a_valid_binary() {
         assert_eq!(sh(world, host, &format!("tail -c 6 {agent}/exe; ls /srv/bin")), "newer\nskein\n");
     }
 
-    assert!(containers() == original_containers && !original_containers[1].is_empty());
+    assert_eq!(containers(), original_containers);
     assert!(!sh(world, 0, "skein get pods -A; skein images").contains("upgrade"));
     assert!(!world.get_list(0, "nodes").iter().any(is_marked));
 }

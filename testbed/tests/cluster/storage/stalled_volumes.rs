@@ -44,10 +44,12 @@ fn stalled_volume_blocks_no_agent_thread() {
 
     expect_success(world, 0, "skein delete pod deleted && skein delete pvc deleted");
 
-    // Only helpers wait for it.
-    world.until("the operations are blocked", || blocked_threads(world, "[0-9]*") >= 4);
+    // Only helpers wait for it. The agent's threads may wait for the disk, but that ends.
     let agent = host.agent_pid().unwrap().unwrap();
-    assert_eq!(blocked_threads(world, &agent.to_string()), 0);
+    world.until("the operations are blocked, but no thread of the agent", || {
+        let threads = blocked_threads(world);
+        threads.len() >= 4 && !threads.iter().any(|path| path.starts_with(&format!("/proc/{agent}/")))
+    });
 
     other_volumes_work(world);
 
@@ -70,9 +72,10 @@ fn stalled_volume_blocks_no_agent_thread() {
     }
 }
 
-/// How many threads of the processes with matching IDs wait for FUSE.
-fn blocked_threads(world: &World, pids: &str) -> usize {
-    expect_success(world, 0, &format!("grep -ls fuse /proc/{pids}/task/*/wchan || true")).lines().count()
+/// The status files of the threads in uninterruptible sleep. Their `wchan` would name FUSE, but not in User Mode Linux.
+fn blocked_threads(world: &World) -> Vec<String> {
+    let paths = expect_success(world, 0, "grep -ls '^State:.D' /proc/[0-9]*/task/*/status || true");
+    paths.lines().map(String::from).collect()
 }
 
 fn other_volumes_work(world: &World) {

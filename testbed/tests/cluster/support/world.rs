@@ -245,7 +245,7 @@ impl World {
         let timeout = Duration::from_secs(2);
         let stream = self.testbed.outside().connect(address.parse().unwrap(), timeout);
         let mut stream = stream.map_err(|error| format!("connect: {error}"))?;
-        stream.set_read_timeout(Some(timeout)).unwrap();
+        stream.set_read_timeout(Some(testbed::slowdown::stretch(timeout))).unwrap();
         stream.write_all(b"GET / HTTP/1.0\r\n\r\n").map_err(|error| format!("write: {error}"))?;
 
         let mut text = String::new();

@@ -46,10 +46,9 @@ fn stalled_volume_blocks_no_agent_thread() {
 
     // Only helpers wait for it. The agent's threads may wait for the disk, but that ends.
     let agent = host.agent_pid().unwrap().unwrap();
-    world.until("the operations are blocked, but no thread of the agent", || {
-        let threads = blocked_threads(world);
-        threads.len() >= 4 && !threads.iter().any(|path| path.starts_with(&format!("/proc/{agent}/")))
-    });
+    let is_agent_free = || blocked_threads(world, &agent.to_string()) == 0;
+    world.until("the operations are blocked", || blocked_threads(world, "[0-9]*") >= 4);
+    world.until("no thread of the agent is blocked", is_agent_free);
 
     other_volumes_work(world);
 
@@ -59,6 +58,9 @@ fn stalled_volume_blocks_no_agent_thread() {
         until_prints(world, &format!("skein get pod {name} -o json"), "does not respond");
     }
     until_prints(world, "skein get events -A", "VolumeFailedDelete");
+
+    // Only now has each operation certainly reached the stalled path.
+    world.until("no thread of the agent has been left blocked", is_agent_free);
 
     // The agent can still be restarted.
     host.kill_agent(Signal::SIGTERM).unwrap();
@@ -72,10 +74,11 @@ fn stalled_volume_blocks_no_agent_thread() {
     }
 }
 
-/// The status files of the threads in uninterruptible sleep. Their `wchan` would name FUSE, but not in User Mode Linux.
-fn blocked_threads(world: &World) -> Vec<String> {
-    let paths = expect_success(world, 0, "grep -ls '^State:.D' /proc/[0-9]*/task/*/status || true");
-    paths.lines().map(String::from).collect()
+/// How many threads of the processes with matching IDs are in uninterruptible sleep. Their `wchan` would name FUSE,
+/// but not in User Mode Linux.
+fn blocked_threads(world: &World, pids: &str) -> usize {
+    let line = format!("grep -ls '^State:.D' /proc/{pids}/task/*/status || true");
+    expect_success(world, 0, &line).lines().count()
 }
 
 fn other_volumes_work(world: &World) {

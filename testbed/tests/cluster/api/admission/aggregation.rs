@@ -93,14 +93,17 @@ pub fn leaves_the_metrics_api_alone(world: &World) {
 
 /// After a change of leader.
 pub fn reports_a_lost_server(world: &World, host: usize) {
+    // A node forwards by its own copy of the store. A read makes that copy current.
+    let delete_and_catch_up = |path: &str| {
+        world.api(host).delete(path).unwrap();
+        assert_fails(world.api(host).get(path), "404");
+    };
+
     world.api(host).get(THINGS).unwrap();
-    world
-        .api(host)
-        .delete("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/hook-outside")
-        .unwrap();
+    delete_and_catch_up("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/hook-outside");
     assert_fails(world.api(host).get(THINGS), "503: the server of APIService v1.things.test is unavailable");
 
     until_reason(world, host, "v1.things.test", "MissingEndpoints");
-    world.api(host).delete(&format!("{API_SERVICES}/v1.things.test")).unwrap();
+    delete_and_catch_up(&format!("{API_SERVICES}/v1.things.test"));
     assert_fails(world.api(host).get(THINGS), "404");
 }

@@ -123,7 +123,7 @@ impl World {
         self.testbed.logs(self.host(index).name()).unwrap()
     }
 
-    /// Polls a condition. On a timeout, the test fails with the end of every agent's log.
+    /// Polls a condition. On a timeout, the test fails with the end of every agent's log, and the newest warnings.
     pub fn until(&self, what: &str, mut condition: impl FnMut() -> bool) {
         let outcome = testbed::clock::poll_with_back_off(TIMEOUT, || condition().then_some(()));
         if outcome.is_none() {
@@ -133,8 +133,30 @@ impl World {
                 .iter()
                 .map(|host| format!("--- {}\n{}", host.name(), log_tail(host)))
                 .collect();
-            panic!("{what}: not within {TIMEOUT:?}\n{}", logs.join("\n"));
+            let warnings = self.newest_warnings().join("\n");
+            panic!("{what}: not within {TIMEOUT:?}\n{}\n--- warnings\n{warnings}", logs.join("\n"));
         }
+    }
+
+    /// The Warning events that the first responding agent knows.
+    fn newest_warnings(&self) -> Vec<String> {
+        const LIMIT: usize = 20;
+        const PATH: &str = "/api/v1/events?fieldSelector=type%3DWarning&resourceVersion=0";
+
+        let read_from = |host: &Host| {
+            let api = Api::for_init(host.init_pid().ok()?);
+            api.with_timeout(Duration::from_secs(2)).get(PATH).ok()
+        };
+        let list = self.testbed.hosts().iter().find_map(read_from).unwrap_or_default();
+
+        let describe = |event: &Value| {
+            let name = &event["involvedObject"]["name"];
+            format!("{} {name} {} {}", event["lastTimestamp"], event["reason"], event["message"])
+        };
+        let mut lines: Vec<String> = list["items"].as_array().into_iter().flatten().map(describe).collect();
+        lines.sort();
+
+        lines.split_off(lines.len().saturating_sub(LIMIT))
     }
 
     /// `skein join ADDRESS --token TOKEN`, from a fresh token.

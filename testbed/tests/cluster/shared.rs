@@ -171,5 +171,7 @@ fn short_cases_on_one_cluster() {
         api::store_stream::store_stream_serves_only_stream_keys(world),
     ];
 
-    run_stages([Stage::limited(CONCURRENCY, cases)]);
+    // On a slow machine, that many cases would leave no CPU time for the agents.
+    let slowdown = testbed::slowdown::factor().unwrap() as usize;
+    run_stages([Stage::limited(CONCURRENCY.div_ceil(slowdown), cases)]);
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read, Write};
+use std::ops::ControlFlow;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
@@ -18,8 +19,8 @@ use crate::clock;
 
 /// How long output may still trickle in from grandchildren after a command ended.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long reading may take once all output has been written.
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// What a pipe holds by default, so that one read empties it.
+const PIPE_BYTES: usize = 64 << 10;
 
 /// How a process ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,35 +158,46 @@ impl Collector {
         String::from_utf8_lossy(&self.bytes.lock()).into_owned()
     }
 
-    /// All of it, unless a grandchild keeps the stream open.
+    /// All that the command has written, and what its grandchildren add soon after.
     pub fn finish(&self) -> String {
+        clock::poll(DRAIN_TIMEOUT, Duration::from_millis(1), || self.thread.is_finished().then_some(()));
+
         // On a busy machine, the thread may not have run yet.
-        let timeout = if self.is_closed() { READ_TIMEOUT } else { DRAIN_TIMEOUT };
-
-        clock::poll(timeout, Duration::from_millis(1), || self.thread.is_finished().then_some(()));
+        let _ = read_available(&self.stream, &self.bytes);
         self.text()
-    }
-
-    /// Whether no process can write to the stream any more.
-    fn is_closed(&self) -> bool {
-        let mut descriptors = [PollFd::new(self.stream.as_fd(), PollFlags::empty())];
-        poll(&mut descriptors, PollTimeout::ZERO).is_ok_and(|hangup_count| hangup_count > 0)
     }
 }
 
-fn collect(mut stream: &File, bytes: &Mutex<Vec<u8>>) {
-    let mut buffer = [0; 16 * 1024];
-    loop {
-        match stream.read(&mut buffer) {
-            Ok(0) => return,
-            Ok(length) => {
-                let chunk = buffer.get(..length).unwrap_or_default();
-                bytes.lock().extend_from_slice(chunk);
-            }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(_) => return,
-        }
+fn collect(stream: &File, bytes: &Mutex<Vec<u8>>) {
+    while read_available(stream, bytes).is_continue() {
+        is_readable(stream, PollTimeout::NONE);
     }
+}
+
+/// Appends what the stream holds, without waiting for more. Breaks at its end.
+fn read_available(mut stream: &File, bytes: &Mutex<Vec<u8>>) -> ControlFlow<()> {
+    // With the lock, no other thread can empty the stream, or has bytes that it has yet to append.
+    let mut bytes = bytes.lock();
+    if !is_readable(stream, PollTimeout::ZERO) {
+        return ControlFlow::Continue(());
+    }
+
+    let mut buffer = vec![0; PIPE_BYTES];
+    match stream.read(&mut buffer) {
+        Ok(0) => ControlFlow::Break(()),
+        Ok(length) => {
+            bytes.extend_from_slice(buffer.get(..length).unwrap_or_default());
+            ControlFlow::Continue(())
+        }
+        Err(error) if error.kind() == io::ErrorKind::Interrupted => ControlFlow::Continue(()),
+        Err(_) => ControlFlow::Break(()),
+    }
+}
+
+/// Whether a read would return at once, with bytes or at the stream's end.
+fn is_readable(stream: &File, timeout: PollTimeout) -> bool {
+    let mut descriptors = [PollFd::new(stream.as_fd(), PollFlags::POLLIN)];
+    poll(&mut descriptors, timeout).is_ok_and(|ready_count| ready_count > 0)
 }
 
 /// Feeds a command's standard input without waiting for it to read.
@@ -195,4 +207,31 @@ pub fn feed_stdin(mut input: impl Write + Send + 'static, bytes: Vec<u8>) -> io:
         let _ = input.write_all(&bytes);
     })?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn output_is_complete_although_the_thread_never_read_and_the_pipe_is_open() {
+        let (reader, mut writer) = io::pipe().unwrap();
+        let stream = Arc::new(File::from(OwnedFd::from(reader)));
+        let thread = clock::thread("idle", || ()).unwrap();
+        let collector = Collector { bytes: Arc::default(), stream, thread };
+
+        writer.write_all(b"200").unwrap();
+
+        assert_eq!(collector.finish(), "200");
+    }
+
+    #[test]
+    fn output_may_exceed_the_pipe() {
+        let mut command = Command::new("head");
+        command.args(["-c", "1000000", "/dev/zero"]);
+
+        let output = run(command, "head".into(), &[], Duration::from_secs(60)).unwrap();
+
+        assert_eq!(output.ok().unwrap().len(), 1_000_000);
+    }
 }

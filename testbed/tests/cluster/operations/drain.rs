@@ -324,6 +324,10 @@ fn reset_stops_containers_and_names_lost_data() {
         assert_contains_all(&output, &["nothing was removed", "--data /var/lib/skein --run /run/skein"]);
     }
 
+    // Only until the reset: a machine without the overlay soon counts as another one, and the node as dead.
+    wait_for_state(world, 1, "agent-away");
+    assert_contains_all(&fails(world, 0, "node confirm-dead host2"), &["still responds"]);
+
     assert!(database_runs(world));
     let output = succeeds(world, 1, "node reset --yes");
     assert_contains_all(&output, &expected_warnings);
@@ -333,7 +337,6 @@ fn reset_stops_containers_and_names_lost_data() {
     world.until("the images are lost", || event_count(world, "ImageLost", "only:1") == 1);
     assert!(holders(world, "only:1").is_empty() && holders(world, SMALL_IMAGE) == ["host1"]);
     assert_contains_all(&fails(world, 0, "doctor"), &["FAULT images", "2 images are lost"]);
-    assert_contains_all(&fails(world, 0, "node confirm-dead host2"), &["still responds"]);
 
     world.host(1).kill(KillMode::Silent).unwrap();
     wait_for_state(world, 1, "dead");

@@ -183,9 +183,10 @@ pub fn stop_and_restart_take_a_signal(world: &World) {
 pub fn top_stats_and_export_describe_a_container(world: &World) {
     run(world, "described", "-v /data small:1 httpd -f -h /www");
 
+    // Not `aux`: in User Mode Linux, procps cannot compute start times.
+    let top = || send(world, "GET /containers/described/top?ps_args=axo+user,pid,pcpu,args");
     // A process has no command line until its program is loaded.
-    let top = || send(world, "GET /containers/described/top?ps_args=aux");
-    world.until("the program is loaded", || top()["Processes"][0][10] == "httpd -f -h /www");
+    world.until("the program is loaded", || top()["Processes"][0][3] == "httpd -f -h /www");
 
     let table = top();
     assert_eq!(table["Titles"][2], "%CPU");

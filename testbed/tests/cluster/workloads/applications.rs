@@ -2,8 +2,11 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde_json::Value;
+use testbed::slowdown::stretch;
 
 use crate::support::shell::kubectl;
 use crate::support::stop::StopOnDrop;
@@ -30,9 +33,11 @@ fn address(service: &Value) -> String {
     format!("{}:{}", spec["clusterIP"].as_str().unwrap_or(""), spec["ports"][0]["port"])
 }
 
-fn fetch(world: &World, host: usize, url: &str) -> Option<String> {
-    let output = world.host(host).run(["curl", "-sf", "-m", "5", url]).unwrap();
-    output.success().then_some(output.stdout)
+fn fetch(world: &World, host: usize, url: &str) -> Result<String, String> {
+    let timeout = stretch(Duration::from_secs(5)).as_secs().to_string();
+    let output = world.host(host).run(["curl", "-sSf", "-m", &timeout, url]).unwrap();
+
+    if output.success() { Ok(output.stdout) } else { Err(output.stderr) }
 }
 
 /// Applies a file, and returns its warnings.
@@ -59,7 +64,7 @@ pub fn six_applications_run_unmodified(world: &World) {
         let url = format!("http://{}{path}", address(&world.get(0, "service", name)));
         for host in 0..3 {
             world.until(&format!("{name} answers at host{}", host + 1), || {
-                fetch(world, host, &url).is_some_and(|page| page.contains(expected))
+                fetch(world, host, &url).is_ok_and(|page| page.contains(expected))
             });
         }
     }
@@ -79,14 +84,16 @@ fn rolling_update_loses_no_request(world: &World) {
     let url = format!("http://{}/", address(&world.get(0, "service", "site")));
     let is_done = AtomicBool::new(false);
     let request_count = AtomicUsize::new(0);
-    let failure_count = AtomicUsize::new(0);
+    let failures = Mutex::new(Vec::new());
 
     testbed::clock::threads(|scope| {
         let _stop = StopOnDrop(&is_done);
         scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) {
                 request_count.fetch_add(1, Ordering::Relaxed);
-                failure_count.fetch_add(usize::from(fetch(world, 1, &url).is_none()), Ordering::Relaxed);
+                if let Err(error) = fetch(world, 1, &url) {
+                    failures.lock().push(error);
+                }
             }
         });
 
@@ -103,7 +110,8 @@ fn rolling_update_loses_no_request(world: &World) {
         });
     });
 
-    assert_eq!(failure_count.load(Ordering::Relaxed), 0, "of {}", request_count.load(Ordering::Relaxed));
+    let failures = failures.into_inner();
+    assert!(failures.is_empty(), "of {} requests, these failed: {failures:#?}", request_count.into_inner());
 }
 
 /// A file that a database pod serves, fetched by that pod's DNS name from another pod.

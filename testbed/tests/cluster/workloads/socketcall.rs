@@ -1,11 +1,15 @@
 //! The option that lets 32-bit x86 programs create sockets.
 
+use std::path::Path;
+
 use serde_json::json;
 
 use crate::support::shell::{expect_exit, expect_success};
 use crate::support::world::{World, pod};
 
 const OPTION: &str = "--security-opt socketcall=allow";
+/// Exists if the kernel is built to run i386 programs.
+const I386_SUPPORT: &str = "/proc/sys/abi/vsyscall32";
 
 /// An i386 executable that creates a TCP socket as glibc does, and exits with 1 if that fails.
 fn program() -> Vec<u8> {
@@ -29,8 +33,8 @@ fn program() -> Vec<u8> {
 }
 
 pub fn i386_sockets_need_the_option(world: &World) {
-    if !cfg!(target_arch = "x86_64") {
-        // Other architectures have no `socketcall`, but accept the option.
+    if !Path::new(I386_SUPPORT).exists() {
+        // Other architectures and User Mode Linux have no `socketcall`, but accept the option.
         expect_success(world, 0, &format!("skein run --rm {OPTION} small:1 true"));
         return;
     }

@@ -14,6 +14,7 @@ pub const TARGETS: &[Target] = &[
     ("proxy-protocol", header_seeds, check_header),
     ("http-framing", request_seeds, check_framing),
     ("ingress-annotations", routes::annotation_seeds, routes::check_annotations),
+    ("lent-paths", routes::loan_seeds, routes::check_loans),
     ("gateway-rule", routes::rule_seeds, routes::check_rule),
     ("ingress-request", requests::seeds, requests::check),
     ("dns-response", dns::fuzzing::seeds, dns::fuzzing::check),

@@ -16,7 +16,7 @@ pub mod socket;
 mod streams;
 mod system;
 mod terminals;
-mod top;
+pub(crate) mod top;
 mod transfers;
 mod update;
 mod volumes;

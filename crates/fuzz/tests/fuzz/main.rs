@@ -186,6 +186,7 @@ fuzz_tests! {
     http_framing_survives_mutation: "http-framing",
     ingress_annotations_survive_mutation: "ingress-annotations",
     ingress_requests_survive_mutation: "ingress-request",
+    lent_paths_survive_mutation: "lent-paths",
     gateway_rules_survive_mutation: "gateway-rule",
     scenarios_survive_mutation: "scenario",
     gossip_envelopes_survive_mutation: "gossip-envelope",

@@ -3,6 +3,7 @@
 use api::Object;
 use api::gateway::{Resource, Route};
 use api::ingress::NGINX_PREFIX;
+use api::ingress::loans::{self, LEND_PATHS, Loan};
 use serde_json::{Value, json};
 
 use crate::gateway::rules;
@@ -38,6 +39,35 @@ pub fn check_annotations(bytes: &[u8]) -> Result<bool, String> {
     }
 
     Ok(ingresses::problems_of(ingress).is_empty())
+}
+
+pub fn loan_seeds() -> Vec<Vec<u8>> {
+    ["login=/oauth2", "login=/a/b/, docs=/.well-known/security.txt"].map(Vec::from).into()
+}
+
+/// The input is a lender's annotation. No loan may include the root, or a path that proves the ownership of the host.
+pub fn check_loans(bytes: &[u8]) -> Result<bool, String> {
+    let mut lender = Object(json!({
+        "metadata": {"namespace": "shop", "name": "web"},
+        "spec": {"rules": [{"host": "a.test"}]},
+    }));
+    lender.set_annotation(LEND_PATHS, &String::from_utf8_lossy(bytes));
+
+    let granted = loans::granted(&lender);
+    if loans::check(&lender).is_some() && !granted.is_empty() {
+        return Err("an invalid annotation lends a path".into());
+    }
+
+    for loan in &granted {
+        for path in ["/", "/.well-known/acme-challenge/token", "/.well-known/pki-validation/file.txt"] {
+            let needed = Loan { path, ..*loan };
+            if needed.is_among(&granted) {
+                return Err(format!("{path} is lent"));
+            }
+        }
+    }
+
+    Ok(!granted.is_empty())
 }
 
 pub fn rule_seeds() -> Vec<Vec<u8>> {

@@ -20,9 +20,9 @@ const PS_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Table {
-    titles: Vec<String>,
-    processes: Vec<Vec<String>>,
+pub(crate) struct Table {
+    pub(crate) titles: Vec<String>,
+    pub(crate) processes: Vec<Vec<String>>,
 }
 
 pub(super) async fn list_processes(call: &Call, pod: &Object) -> Outcome {
@@ -75,7 +75,7 @@ async fn run_ps(options: &str, pids: &[i32]) -> std::io::Result<Output> {
 }
 
 /// Keeps the rows of these processes. Only the last column may contain spaces.
-fn parse_table(text: &str, pids: &[i32]) -> Result<Table, &'static str> {
+pub(crate) fn parse_table(text: &str, pids: &[i32]) -> Result<Table, &'static str> {
     let mut lines = text.lines();
     let titles: Vec<String> = lines.next().unwrap_or("").split_whitespace().map(String::from).collect();
     let pid_column = titles.iter().position(|title| title == "PID");

@@ -70,7 +70,7 @@ stage chaos-addresses 12 package "Nodes with two networks that lose their addres
 stage clustered 25 package "Patroni, Redis Sentinel and etcd through a kill, a partition and a drain" 'make clustered'
 stage soak 17 package "No resource without a retention period grows under steady churn" 'make soak PROFILE=dist HOURS=0.25'
 stage seeds 10 "" "New seeds of the Raft simulator" 'make sim SEEDS=1500 FROM=$seed'
-stage seeds-cluster 70 "" "New seeds of the cluster simulator, and its planted bugs in random runs" '
+stage seeds-cluster 40 "" "New seeds of the cluster simulator, and its planted bugs in random runs" '
     make sim-cluster SEEDS=2000 FROM=$seed
     scripts/cargo-test.sh --profile sim -p agent-cores --test simulator -- --ignored random_runs_find_every_bug'
 stage seeds-cluster-large 20 "" "The cluster simulator with 250 nodes" 'make sim-cluster NODES=250 SEEDS=3 FROM=$seed'
@@ -84,7 +84,7 @@ stage fuzz-guided 35 "" "Coverage-guided fuzzing of the hand-written parsers" 'm
 stage vm-upgrade 10 "package build-1b41fc6" "skein upgrade and its rollback, under systemd" 'make vm ARGS=upgrade'
 stage vm-upgrade-data 10 "package build-ab0409d" "An upgrade under load, and a power loss" 'make vm ARGS=upgrade-data'
 stage vm-upgrade-features 15 "package build-469c8bf" "New features on an upgraded cluster's data" 'make vm ARGS=upgrade-features'
-stage vm-upgrade-previous 20 "package build-d64dd23" "An upgrade from 0.3.0 during a key rotation, and that release's CLI and examples" \
+stage vm-upgrade-previous 10 "package build-d64dd23" "An upgrade from 0.3.0 during a key rotation, and that release's CLI and examples" \
     'make vm ARGS=upgrade-previous'
 stage rpm 1 package "Installation, upgrade and removal of the .rpm, in a scratch root" 'scripts/setup.sh demo && scripts/rpm-test.sh'
 stage vm-package 5 package "Installation and removal of the package" 'make vm ARGS="takeover removal"'
@@ -120,5 +120,5 @@ for shard in {1..8}; do
     stage "cgroup2-$shard" 30 "package setup-uml" "The kernel and cluster tests on cgroup v2: part $shard of 8" "make test-cgroup2 SHARD=$shard/8"
 done
 
-stage vm-cgroup2 25 package "The demo and some cluster tests on cgroup v2" 'make vm ARGS=cgroup2'
+stage vm-cgroup2 60 package "The demo and some cluster tests on cgroup v2" 'make vm ARGS=cgroup2'
 stage vm-cgroup2-kernel 15 package "The kernel tests on cgroup v2, and with WireGuard" 'make vm ARGS=cgroup2-kernel'

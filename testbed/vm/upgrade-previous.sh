@@ -13,9 +13,12 @@ check_upgrade-previous() {
     deploy_stack
     create_gateway
     create_ledger
+    within 60 "the rotation reaches its overlap" quietly 1 "skein cluster rotate --timeout ${PATIENCE}m"
+
+    # The first deploy after a rotation replaces the pods that mount a secret, with or without an upgrade.
+    quietly 1 skein stack deploy -c compose.yaml --wait office
     within 60 "everything answers" previous_inventory >/dev/null
     before=$(previous_inventory)
-    within 60 "the rotation reaches its overlap" quietly 1 "skein cluster rotate --timeout ${PATIENCE}m"
 
     running=$(processes)
     upgrade_under_load 8
@@ -138,6 +141,7 @@ run_old_examples() {
         for file in scenarios/apps/*.yaml replicated-postgres/{postgres,client}.yaml stack/manifests.yaml; do
             skein apply --dry-run=server -f $file
         done
+        skein chaos enable
         skein chaos run drills/kill-leader.yaml --dry-run'
     ok "$check: the other manifests and the drill are accepted"
 

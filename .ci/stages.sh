@@ -121,4 +121,4 @@ for shard in {1..8}; do
 done
 
 stage vm-cgroup2 60 package "The demo and some cluster tests on cgroup v2" 'make vm ARGS=cgroup2'
-stage vm-cgroup2-kernel 15 package "The kernel tests on cgroup v2, and with WireGuard" 'make vm ARGS=cgroup2-kernel'
+stage vm-cgroup2-kernel 25 package "The kernel tests on cgroup v2, and with WireGuard" 'make vm ARGS=cgroup2-kernel'

@@ -133,7 +133,14 @@ fn leader_able_to_leave(world: &World) -> Option<(u64, u64)> {
         !is_slow && world.is_awake(*id) && world.status(*id).is_some_and(|status| !status.disk_full)
     };
 
-    let is_connected = |id: &u64| world.reaches(leader, *id) && world.reaches(*id, leader);
+    // A peer learns from a feed message that it needs a large snapshot, and those of a muted leader are lost.
+    let peers = world.status(leader)?.peers;
+    let misses_snapshot = |id: &u64| {
+        world.muted.contains(&leader) && peers.iter().any(|peer| peer.id.0 == *id && peer.in_snapshot)
+    };
+
+    let is_connected =
+        |id: &u64| world.reaches(leader, *id) && world.reaches(*id, leader) && !misses_snapshot(id);
     let has_quorum = |set: &[NodeId]| {
         set.iter().map(|id| id.0).filter(|id| is_healthy(id) && is_connected(id)).count() * 2 > set.len()
     };

@@ -10,6 +10,8 @@ use crate::world::World;
 const CORE_MS: u64 = 15_000;
 /// The average time between crashes of a `CrashLooping` node.
 const CRASH_INTERVAL_MS: u64 = 3_000;
+/// After this time, a `CrashLooping` leader always crashes. By chance alone, one in 150 would outlast `CORE_MS`.
+const OUTSIDER_LEADS_MS: u64 = CORE_MS / 2;
 const STEP_MS: u64 = 100;
 
 #[derive(Clone, Copy, Debug)]
@@ -54,11 +56,18 @@ pub fn core_makes_progress(world: &mut World, core: &[u64]) -> bool {
 
     let acked_before = world.clients.acked();
     let end = world.now + CORE_MS;
+    let outsider_deadline = world.now + OUTSIDER_LEADS_MS;
     let mut has_led = false;
     while world.now < end && !(has_led && world.clients.acked() > acked_before + 3) {
         has_led |= world.leader().is_some_and(|leader| core.contains(&leader));
         for id in &crash_looping {
-            if world.is_running(*id) && world.rng.random_bool(STEP_MS as f64 / CRASH_INTERVAL_MS as f64) {
+            if !world.is_running(*id) {
+                continue;
+            }
+
+            let is_due = world.rng.random_bool(STEP_MS as f64 / CRASH_INTERVAL_MS as f64);
+            let has_led_too_long = world.now >= outsider_deadline && world.leader() == Some(*id);
+            if is_due || has_led_too_long {
                 crash_and_restart(world, *id);
             }
         }

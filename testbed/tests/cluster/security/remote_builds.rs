@@ -227,6 +227,19 @@ fn build_warns_about_credentials_in_its_context(world: &World) {
     );
     let output = laptop.prints(&laptop.build("--build-context keys=keys", "FROM small:1"), "Built");
     assert!(output.contains("contains a key or token") && output.contains("keys/me.key"), "{output}");
+
+    // Root on a node builds without a kubeconfig, but may have one for kubectl.
+    let build_on_node = |ignored: &str| {
+        let line = format!(
+            "mkdir -p /srv/careless; cd /srv/careless; echo FROM small:1 >Dockerfile; skein kubeconfig >me.yaml
+            echo {ignored} >.dockerignore; KUBECONFIG=me.yaml skein build . 2>&1"
+        );
+        world.run(BUILDER, &["sh", "-ec", &line])
+    };
+
+    let output = build_on_node("other.yaml");
+    assert!(output.contains("contains your kubeconfig") && output.contains("careless/me.yaml"), "{output}");
+    assert!(!build_on_node("me.yaml").contains(warning));
 }
 
 fn building_needs_its_own_role(ann: &Laptop<'_>, bob: &Laptop<'_>) {

@@ -4,6 +4,7 @@
 //! the build. On a node it reads the context in place, and through a kubeconfig it receives a copy.
 
 mod context;
+mod credentials;
 mod destination;
 mod git;
 mod job;

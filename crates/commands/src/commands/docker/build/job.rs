@@ -20,7 +20,7 @@ use serde_json::json;
 use tempfile::{NamedTempFile, TempDir};
 
 use super::progress::Progress;
-use super::{Build, Dockerfile, check_arguments, git, remote, ssh};
+use super::{Build, Dockerfile, check_arguments, credentials, git, remote, ssh};
 use crate::client::{self, Client, Lines, ServerIndex};
 use crate::commands::CommandError;
 use crate::commands::docker::images;
@@ -201,6 +201,8 @@ impl Job<'_> {
     }
 
     async fn start_on_this_node(&self, plan: &BuildPlan) -> Result<Response<Incoming>, CommandError> {
+        credentials::check_in_place(&self.request.options);
+
         for (image, line) in &plan.images {
             let policy = if self.flags.pull { "always" } else { "missing" };
             let pull = images::ensure_present(self.client, image, policy, false, images::Logins::Local);
@@ -230,7 +232,9 @@ impl Job<'_> {
         }
 
         let files = contexts.list(&request.build.options.ignore)?;
-        remote::warn_about_credentials(self.client, &files);
+        remote::check_size(&files)?;
+        credentials::check_upload(self.client, &files);
+
         remote::start(self.client, &self.flags.namespace, &request, files, progress).await
     }
 

@@ -1,6 +1,5 @@
 //! `skein build` through a kubeconfig: sends the contexts to a node, without the files that `.dockerignore` excludes.
 
-use std::collections::BTreeSet;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,7 +26,6 @@ use tokio::sync::mpsc::{self, Sender};
 use super::progress::Progress;
 use crate::client::{self, Client, ClientError};
 use crate::commands::CommandError;
-use crate::output;
 
 const CHUNK_BYTES: usize = 128 << 10;
 const BUFFERED_CHUNKS: usize = 8;
@@ -64,34 +62,29 @@ impl Contexts {
             listing.add(directory, Path::new(&number.to_string()), &parse(&rules)?)?;
         }
 
-        if listing.bytes() >= MAX_CONTEXT_BYTES || listing.count() > MAX_CONTEXT_ENTRIES {
-            return Err(CommandError::Failed(format!(
-                "the build context has {} MiB in {} files, and the limit is {} MiB in {MAX_CONTEXT_ENTRIES} files: exclude some in .dockerignore",
-                listing.bytes() >> 20,
-                listing.count(),
-                MAX_CONTEXT_BYTES >> 20
-            )));
-        }
-
         Ok(listing)
+    }
+
+    /// Whether the file exists in one of the directories, even if it is excluded.
+    pub fn enclose(&self, file: &Path) -> bool {
+        let Ok(file) = file.canonicalize() else { return false };
+        let mut directories = self.named.iter().chain([&self.main]);
+
+        directories.any(|directory| directory.canonicalize().is_ok_and(|real| file.starts_with(real)))
     }
 }
 
-/// `COPY .` would put the user's credential into the image.
-pub fn warn_about_credentials(client: &Client, files: &Listing) {
-    let Some(kubeconfig) = client.context() else { return };
-
-    for (paths, description) in
-        [(&kubeconfig.paths, "your kubeconfig"), (&kubeconfig.key_files, "a key or token of your kubeconfig")]
-    {
-        let found: BTreeSet<&Path> = paths.iter().filter_map(|path| files.find(path)).collect();
-        for path in found {
-            output::warn(&format!(
-                "the build context contains {description}, {}, which COPY can put into the image: move it out of the context, or add it to .dockerignore",
-                path.display()
-            ));
-        }
+pub fn check_size(files: &Listing) -> Result<(), CommandError> {
+    if files.bytes() >= MAX_CONTEXT_BYTES || files.count() > MAX_CONTEXT_ENTRIES {
+        return Err(CommandError::Failed(format!(
+            "the build context has {} MiB in {} files, and the limit is {} MiB in {MAX_CONTEXT_ENTRIES} files: exclude some in .dockerignore",
+            files.bytes() >> 20,
+            files.count(),
+            MAX_CONTEXT_BYTES >> 20
+        )));
     }
+
+    Ok(())
 }
 
 /// Sends the request and the files. The response has the lines of the build.

@@ -27,6 +27,7 @@ const MAX_ATTEMPTS: usize = 5;
 #[derive(Debug, Subcommand)]
 pub enum Node {
     /// List nodes with their state and role.
+    #[command(visible_alias = "list")]
     Ls {
         /// Output format. With 'wide', also show the version and commit that each node runs.
         #[arg(short, long, value_name = "FORMAT", value_parser = ["wide", "json"])]

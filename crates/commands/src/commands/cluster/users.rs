@@ -48,6 +48,7 @@ pub enum User {
         password_stdin: bool,
     },
     /// List users.
+    #[command(visible_alias = "list")]
     Ls(ListOutput),
     /// Remove users and revoke their credentials; their repositories are kept.
     Rm {
@@ -221,6 +222,7 @@ async fn has_images(client: &Client, matches: impl Fn(&str) -> bool) -> Option<b
 #[derive(Debug, Subcommand)]
 pub enum Repository {
     /// List shared repositories and who can access them; without that permission, your own.
+    #[command(visible_alias = "list")]
     Ls(ListOutput),
     /// Grant or revoke access to a repository.
     Share {

@@ -147,7 +147,7 @@ impl Rmi {
                 let users = pods_using(&pods, reference);
                 if !users.is_empty() {
                     output::warn(&format!(
-                        "{} use {name}: they keep running, but the image must be pulled or loaded again before they can be recreated",
+                        "{} use {name}: they keep running, but the image must be built, pulled or loaded again before they can be recreated",
                         users.join(", ")
                     ));
                 }

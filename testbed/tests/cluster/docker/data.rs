@@ -303,6 +303,9 @@ fn udp_flows_reach_a_newly_published_port() {
     // The previous container sent first, from the published port, as a VPN peer does.
     run("-p 514:514/udp");
 
+    // On a busy machine, a process that has just started may not have its program's name yet.
+    sh.until("busybox pidof sleep | busybox wc -w", "1");
+
     let init = world.host(0).init_pid().unwrap();
     let pid = sh.run("busybox pidof sleep");
     let network = File::open(format!("/proc/{init}/root/proc/{pid}/ns/net")).unwrap();

@@ -19,8 +19,8 @@ pub struct Version(pub u32);
 
 /// The oldest version that this binary supports.
 pub const OLDEST: Version = Version(3);
-/// The newest version that this binary supports. Every format introduced by skein 0.4.0 is gated on it.
-pub const NEWEST: Version = Version(7);
+/// The newest version that this binary supports. Every format introduced by skein 0.5.0 is gated on it.
+pub const NEWEST: Version = Version(8);
 /// Observers that have caught up request fewer heartbeats.
 pub(crate) const IDLE_FEEDS: Version = Version(7);
 

@@ -106,8 +106,7 @@ pub const POD_LISTENERS: Version = Version(6);
 /// Notifications to webhooks, and the heartbeat.
 pub const NOTIFICATIONS: Version = Version(6);
 
-/// The version of every feature that 0.4.0 adds. Earlier versions belong to released binaries, which would not
-/// understand a new feature that is gated on them.
+/// The version of every feature that 0.4.0 added.
 pub const RELEASE_0_4: Version = Version(7);
 /// Nodes report that they cannot start pods. An older agent would never withdraw the report.
 pub const START_CHECKS: Version = RELEASE_0_4;
@@ -144,12 +143,16 @@ pub const OTHER_SCHEDULERS: Version = RELEASE_0_4;
 /// Gossip compares digests before it exchanges its state, and the nodes of a large cluster probe less often.
 pub const QUIET_NODES: Version = RELEASE_0_4;
 
+/// The version of every feature that 0.5.0 adds. Earlier versions belong to released binaries, which would not
+/// understand a new feature that is gated on them.
+pub const RELEASE_0_5: Version = Version(8);
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn new_features_need_the_newest_version() {
-        assert_eq!(RELEASE_0_4, raft_store::Supported::OURS.newest);
+        assert_eq!(RELEASE_0_5, raft_store::Supported::OURS.newest);
     }
 }

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the manual into a site in target/site. The pages keep their paths, so that the same links work there and on a code host.
-# crates/tidy/tests/tidy/manual.rs checks the links.
+# testbed/tidy/tests/tidy/manual.rs checks the links.
 set -euo pipefail
 # shellcheck source=scripts/user.sh
 . "$(dirname "$0")/user.sh"

@@ -15,7 +15,7 @@ cargo fmt --all --check
 
 # Scripts that predate these checks. Every other one is checked, also before it is committed. Do not add to these lists.
 older_python=(testbed/clients/{__main__,kr8s_client,kube_client,kubectl,kubernetes_client}.py)
-older_shell=(crates/commands/src/commands/cluster/upgrade/step.sh scripts/{build,install,package,release,released,setup,test}.sh
+older_shell=(cli/commands/src/commands/cluster/upgrade/step.sh scripts/{build,install,package,release,released,setup,test}.sh
     testbed/tests/dockerfiles/context.sh testbed/vm/{box,checks,image,machines}.sh)
 # Prints the files that match a pattern, except those named after it.
 files() {

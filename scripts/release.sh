@@ -35,7 +35,7 @@ if [[ $target == aarch64-* ]]; then
 fi
 
 # The selected packages decide the dependencies' features. Selecting both, whichever binary is wanted, compiles each crate once.
-# crates/tidy/tests/tidy/features.rs checks that skein gains no feature from that.
+# testbed/tidy/tests/tidy/features.rs checks that skein gains no feature from that.
 scripts/build.sh --profile dist -p cli -p testbed "${@/#/--bin=}" --target "$target"
 
 for binary in "$@"; do

@@ -387,7 +387,7 @@ mod tests {
 
     #[test]
     fn logs_of_earlier_builds_are_accepted() {
-        let log = include_bytes!("../../crates/fuzz/corpus/segment/seed-3-01");
+        let log = include_bytes!("../../testbed/fuzz/corpus/segment/seed-3-01");
         // Byte 8 is the format version.
         assert_eq!((log[8], check_log(log)), (3, Ok(true)));
     }

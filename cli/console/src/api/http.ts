@@ -1,4 +1,4 @@
-// Requests and streams, through the console's server (crates/commands/src/commands/console/stream.rs describes the messages).
+// Requests and streams, through the console's server (cli/commands/src/commands/console/stream.rs describes the messages).
 
 import { session, signedOut } from "./session";
 

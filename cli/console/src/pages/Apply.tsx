@@ -20,7 +20,7 @@ export const INVALID_NAMESPACE = "The namespace is not a valid name.";
 /** With more objects, their changes are collapsed. */
 const OPEN_DIFFS = 5;
 
-/** See crates/commands/src/commands/console/manifests.rs. */
+/** See cli/commands/src/commands/console/manifests.rs. */
 interface Entry {
   apiVersion: string;
   kind: string;

@@ -16,7 +16,7 @@ const TIMEOUT_MS = 3_600_000;
 const MOST_BYTES = 1 << 20;
 const TOO_LARGE = "The file and its variables are larger than 1 MiB: use 'skein stack deploy'.";
 
-/** For this and the report, see crates/commands/src/commands/console/stacks.rs. */
+/** For this and the report, see cli/commands/src/commands/console/stacks.rs. */
 interface Input {
   namespace: string;
   name: string;

@@ -40,10 +40,10 @@ const CRATES: &[(&str, &[&str])] = &[
     ("agent", &[LIBRARIES, EARLIER_PARTS]),
     ("crates/scenario", &["api"]),
     // Only its tests use `agent-cluster`, which `client_only` checks.
-    ("crates/commands", &["portable", "api", "docker-compat", "scenario", "agent-cluster"]),
+    ("cli/commands", &["portable", "api", "docker-compat", "scenario", "agent-cluster"]),
     ("cli", &[LIBRARIES, "agent", "commands", "scenario"]),
-    ("crates/fuzz", &[LIBRARIES, EARLIER_PARTS, "scenario", "commands"]),
-    ("crates/tidy", &["api"]),
+    ("testbed/fuzz", &[LIBRARIES, EARLIER_PARTS, "scenario", "commands"]),
+    ("testbed/tidy", &["api"]),
     // Only the lowest parts, so that most edits of the agent do not rebuild it.
     ("testbed", &[LIBRARIES, "agent-cores", "agent-cluster", "agent-members", "scenario"]),
 ];
@@ -95,7 +95,7 @@ impl File {
 }
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate is in crates/")
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate is in testbed/")
 }
 
 /// Every text file below the root, except for build output, caches and git's files.
@@ -174,7 +174,7 @@ fn allowed_dependencies() -> BTreeMap<String, Vec<String>> {
             EARLIER_PARTS => parts.clone(),
             name => vec![name.to_owned()],
         };
-        let name = directory.trim_start_matches("crates/").replace('/', "-");
+        let name = package_name(directory);
         allowed.insert(name.clone(), entries.iter().flat_map(expand).collect());
 
         if directory.starts_with("agent/") {
@@ -185,6 +185,15 @@ fn allowed_dependencies() -> BTreeMap<String, Vec<String>> {
     }
 
     allowed
+}
+
+/// Only the agent's parts are named after their parent directory.
+fn package_name(directory: &str) -> String {
+    match directory.split_once('/') {
+        Some(("agent", part)) => format!("agent-{part}"),
+        Some((_, name)) => name.to_owned(),
+        None => directory.to_owned(),
+    }
 }
 
 #[test]

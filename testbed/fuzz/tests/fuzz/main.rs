@@ -1,7 +1,7 @@
 //! Fuzzes every decoder: it must not panic, must use bounded memory, and must round-trip what it accepts. The test runs a few thousand
 //! inputs per decoder; `make fuzz SECONDS=… TARGET=…` runs longer.
 //!
-//! Inputs are mutations of valid encodings (each crate's `fuzzing` module) and of the files in `crates/fuzz/corpus/TARGET`: encodings of earlier
+//! Inputs are mutations of valid encodings (each crate's `fuzzing` module) and of the files in `testbed/fuzz/corpus/TARGET`: encodings of earlier
 //! versions (`seed-*`), which must always be accepted, and earlier findings (`find-*`).
 //!
 //! cargo-fuzz shares these targets and has coverage guidance, but needs its own build. Checksums would reject

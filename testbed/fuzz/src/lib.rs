@@ -1,4 +1,4 @@
-//! The fuzz targets of all crates. `crates/fuzz/tests/fuzz/main.rs` mutates their inputs at random, and `guided.rs` with
+//! The fuzz targets of all crates. `testbed/fuzz/tests/fuzz/main.rs` mutates their inputs at random, and `guided.rs` with
 //! coverage guidance.
 
 pub use api::manifest::fuzzing::Target;

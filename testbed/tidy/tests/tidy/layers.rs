@@ -76,7 +76,7 @@ pub fn violations(modules: &[&str], path: &str, text: &str) -> Vec<String> {
     let module = cycles::module(path);
     let Some(own) = module.first() else { return Vec::new() };
     let Some(own_index) = position(own) else {
-        return vec![format!("{path}: add `{own}` to LAYERS in crates/tidy/tests/tidy/layers.rs")];
+        return vec![format!("{path}: add `{own}` to LAYERS in testbed/tidy/tests/tidy/layers.rs")];
     };
 
     // Inline modules are those of tests, at the end of a file.

@@ -194,26 +194,70 @@ fn restic_repository_of_469c8bf_is_restored() {
     assert_eq!(sh(world, 1, "skein run --rm -v notes:/notes tools:1 cat /notes/f"), "one\n");
 }
 
+/// A cluster that was copied during a key rotation. Each release wrote it with the same steps.
+struct RotatingCluster {
+    release: &'static str,
+    recovery_key: &'static str,
+    /// The layer of `jane/note:1`.
+    note_layer: &'static str,
+    /// The index of the node that has no copy of that image.
+    node_without_note: usize,
+    /// What `db-0` wrote to its volume.
+    first_start: &'static str,
+}
+
+const CLUSTER_OF_D64DD23: RotatingCluster = RotatingCluster {
+    release: "d64dd23",
+    recovery_key: "skein-recovery1.d928143c3b88d4bf03179e0b50584ed6553652a335ee334f6b9cc666b344f045",
+    note_layer: "77af55d8f0b1c3e91c596f9fb186980e3716a8fe0a303cfa38b931ccf5b4937d",
+    node_without_note: 1,
+    first_start: "first-start-1798730355\n",
+};
+
+const CLUSTER_OF_7DEED22: RotatingCluster = RotatingCluster {
+    release: "7deed22",
+    recovery_key: "skein-recovery1.6b3356780ca7047fb1f0a809bd30ba1235942b85c6e263f034f1dc86caba1e63",
+    note_layer: "58d5257c8b417ee7bf74920c08a69be96b60363aeb4b7db2dd606d459a41ca76",
+    node_without_note: 2,
+    first_start: "first-start-1799070410\n",
+};
+
 #[test]
 fn stores_of_d64dd23_open_with_all_their_data() {
-    let world = &open_stores("d64dd23");
-    // Through the node that has no copy of the image.
-    jane_pulls_her_image(world, 1, "77af55d8f0b1c3e91c596f9fb186980e3716a8fe0a303cfa38b931ccf5b4937d");
-    assert_policy_and_receiver_are_kept(world);
-
-    load_tools(world);
-    assert_database_has_its_first_start(world, "first-start-1798730355\n");
-    assert_container_restarts_with_its_data(world);
-
-    // The release began this rotation. The objects include a Secret from before it, and one from after.
-    expect_success(world, 0, "skein cluster rotate --finish");
-    assert_objects_unchanged(world, "d64dd23");
+    assert_stores_open(&CLUSTER_OF_D64DD23);
 }
 
 #[test]
 fn backup_of_d64dd23_is_restored() {
-    let key = "skein-recovery1.d928143c3b88d4bf03179e0b50584ed6553652a335ee334f6b9cc666b344f045";
-    let world = &restore_backup("d64dd23", key);
+    assert_backup_is_restored(&CLUSTER_OF_D64DD23);
+}
+
+#[test]
+fn stores_of_7deed22_open_with_all_their_data() {
+    assert_stores_open(&CLUSTER_OF_7DEED22);
+}
+
+#[test]
+fn backup_of_7deed22_is_restored() {
+    assert_backup_is_restored(&CLUSTER_OF_7DEED22);
+}
+
+fn assert_stores_open(cluster: &RotatingCluster) {
+    let world = &open_stores(cluster.release);
+    jane_pulls_her_image(world, cluster.node_without_note, cluster.note_layer);
+    assert_policy_and_receiver_are_kept(world);
+
+    load_tools(world);
+    assert_database_has_its_first_start(world, cluster.first_start);
+    assert_container_restarts_with_its_data(world);
+
+    // The release began this rotation. The objects include a Secret from before it, and one from after.
+    expect_success(world, 0, "skein cluster rotate --finish");
+    assert_objects_unchanged(world, cluster.release);
+}
+
+fn assert_backup_is_restored(cluster: &RotatingCluster) {
+    let world = &restore_backup(cluster.release, cluster.recovery_key);
 
     jane_logs_in(world, 0);
     assert_secret_is_readable(world);

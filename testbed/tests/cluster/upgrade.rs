@@ -2,10 +2,14 @@
 //!
 //! `scripts/released.sh` builds the old binary; `.ci/run long` does so first.
 
+mod alerts;
+mod backups;
 mod credentials;
 mod from_469c8bf;
 mod from_d64dd23;
+mod gateways;
 mod release;
+mod stack;
 mod stateful;
 
 use std::process::Command;
@@ -30,6 +34,8 @@ const INSTALLED_BINARY: &str = "/srv/bin/skein";
 const OLD_BINARY: &str = "/usr/local/bin/skein-released";
 const NEW_BINARY: &str = "/usr/local/bin/skein";
 const HOSTS: usize = 3;
+/// The index of the further host in [`cluster_with_newcomer`].
+const NEWCOMER: usize = HOSTS;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A cluster whose nodes have the release installed.
@@ -41,10 +47,26 @@ fn cluster_of_release(release: Release) -> World {
     world
 }
 
+/// A cluster without an image, and a further host of the release that has not joined it.
+fn cluster_with_newcomer(release: Release) -> World {
+    let world = unjoined_hosts_of_release(release, HOSTS + 1);
+    world.run(0, &["skein", "init"]);
+    for index in 1..HOSTS {
+        world.join(0, index);
+    }
+    world.wait_for_voters(HOSTS);
+
+    world
+}
+
 fn unjoined_hosts_of_release(release: Release, hosts: usize) -> World {
     let commit = release.commit;
-    let source = images::cache().join("released").join(commit).join("skein");
-    assert!(source.exists(), "there is no binary of the release: run scripts/released.sh {commit}");
+    let binary = images::cache().join("released").join(commit).join("skein");
+
+    // The cache may be behind a symbolic link, whose target a host does not have.
+    let source = binary
+        .canonicalize()
+        .unwrap_or_else(|error| panic!("{}: {error}: run scripts/released.sh {commit}", binary.display()));
 
     let mut config = World::config(hosts, "upgrade");
     config.binds.push(Bind { source, target: OLD_BINARY.into(), writable: false });

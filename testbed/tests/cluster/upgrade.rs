@@ -6,6 +6,7 @@ mod alerts;
 mod backups;
 mod credentials;
 mod from_469c8bf;
+mod from_7deed22;
 mod from_d64dd23;
 mod gateways;
 mod release;

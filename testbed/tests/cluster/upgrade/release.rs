@@ -15,6 +15,7 @@ pub const FIRST_RELEASE: Release = Release { cluster_version: 3, commit: "1b41fc
 pub const SECOND_RELEASE: Release = Release { cluster_version: 4, commit: "ab0409d", version: "0.1.0" };
 pub const THIRD_RELEASE: Release = Release { cluster_version: 5, commit: "469c8bf", version: "0.2.0" };
 pub const FOURTH_RELEASE: Release = Release { cluster_version: 6, commit: "d64dd23", version: "0.3.0" };
+pub const FIFTH_RELEASE: Release = Release { cluster_version: 7, commit: "7deed22", version: "0.4.0" };
 
 impl Release {
     /// Whether a node's "VERSION COMMIT" is that of this release. Before 0.2.0, nodes report no commit.

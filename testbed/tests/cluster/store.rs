@@ -3,6 +3,7 @@
 pub mod disk;
 pub mod failing_disk;
 pub mod full_node;
+pub mod nearly_full;
 pub mod observers;
 pub mod rebuild;
 pub mod recovery;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
-use testbed::slowdown::stretch;
+use testbed::slowdown::{self, stretch};
 
 const CHECKERS: [&str; 12] = [
     "writes",
@@ -63,8 +63,18 @@ fn run_scenario(name: &str, text: &str) -> Run {
     run_testbed(name, &["run", file.to_str().unwrap()])
 }
 
+/// The time between a probe's samples.
+struct Interval {
+    usual_ms: u64,
+    /// Most probes start processes, which would saturate a slow machine even at the stretched usual interval.
+    slow_machine_ms: u64,
+}
+
 /// The fields that set a probe's interval and timeout, for this machine.
-fn pace(interval: Duration, timeout: Duration) -> String {
+fn pace(interval: Interval, timeout: Duration) -> String {
+    let is_slow = slowdown::factor().unwrap() > 1;
+    let interval = Duration::from_millis(if is_slow { interval.slow_machine_ms } else { interval.usual_ms });
+
     format!("every: {}ms, timeout: {}ms", stretch(interval).as_millis(), stretch(timeout).as_millis())
 }
 
@@ -119,10 +129,9 @@ fn sabotage_fails_every_targeted_checker() {
 
 #[test]
 fn scenario_passes_with_every_kind_of_probe() {
-    // Most of these probes start processes, which would saturate a slow machine at the usual rate.
-    let often = pace(Duration::from_millis(250), Duration::from_secs(2));
-    let seldom = pace(Duration::from_secs(2), Duration::from_secs(2));
-    let client = pace(Duration::from_secs(5), Duration::from_secs(20));
+    let often = pace(Interval { usual_ms: 100, slow_machine_ms: 250 }, Duration::from_secs(2));
+    let seldom = pace(Interval { usual_ms: 500, slow_machine_ms: 2_000 }, Duration::from_secs(2));
+    let client = pace(Interval { usual_ms: 2_000, slow_machine_ms: 5_000 }, Duration::from_secs(20));
 
     let scenario = format!(
         "probes:

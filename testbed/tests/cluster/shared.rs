@@ -65,7 +65,7 @@ fn short_cases_on_one_cluster() {
         images::build_features::multi_platform_image_is_run_saved_and_built_upon(world),
         images::build_features::steps_get_seeded_caches_ssh_agents_and_the_host_network(world),
         images::build_features::git_repository_is_added_with_only_the_builds_credentials(world),
-        workloads::socketcall::i386_sockets_need_the_option(world),
+        workloads::socketcall::option_is_accepted_on_every_architecture(world),
         docker::engine_api::container_runs_through_its_nodes_socket(world),
         docker::engine_api::errors_have_dockers_format(world),
         docker::engine_containers::log_has_one_frame_per_line(world),

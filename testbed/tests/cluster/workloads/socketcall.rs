@@ -32,13 +32,16 @@ fn program() -> Vec<u8> {
     bytes
 }
 
-pub fn i386_sockets_need_the_option(world: &World) {
-    if !Path::new(I386_SUPPORT).exists() {
-        // Other architectures and User Mode Linux have no `socketcall`, but accept the option.
-        expect_success(world, 0, &format!("skein run --rm {OPTION} small:1 true"));
-        return;
-    }
+/// Also where the kernel has no `socketcall`.
+pub fn option_is_accepted_on_every_architecture(world: &World) {
+    expect_success(world, 0, &format!("skein run --rm {OPTION} small:1 true"));
+}
 
+#[test]
+fn socketcall_works_only_with_the_option_needs_i386() {
+    assert!(Path::new(I386_SUPPORT).exists(), "this kernel runs no i386 programs: it lacks {I386_SUPPORT}");
+
+    let world = &World::cluster(1, "socketcall");
     let context = world.host(0).srv_path().join("i386");
     std::fs::create_dir(&context).unwrap();
     std::fs::write(context.join("socket"), program()).unwrap();
@@ -58,6 +61,4 @@ pub fn i386_sockets_need_the_option(world: &World) {
     pod["spec"]["initContainers"] = json!([{"name": "init", "image": "i386:1", "command": ["/socket"]}]);
     world.apply(0, &pod);
     world.until("the init container has created its socket", || world.pod_phase(0, "i386") == "Succeeded");
-
-    expect_success(world, 0, "skein delete pod i386");
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ingress::acme::dns::PROPAGATION_TIMEOUT;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::host::Process;
@@ -11,6 +12,11 @@ use crate::network::acme::{certificate, issuer, order_count, start_ca};
 use crate::support::ingress::{curl_outside, deploy_web, ingress, until_event};
 use crate::support::shell::{sh, try_sh, until_prints};
 use crate::support::world::World;
+
+/// Twice the agent's longest wait in a successful order: the 90 s for which it keeps a published record.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(180);
+/// The time to start an order, and to report its failure.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
 
 const PRIMARY: &str = "10.77.0.11";
 const KEY: &str = "c2tlaW4gdGVzdHMgc2lnbiB0aGVpciB1cGRhdGVzIQ==";
@@ -171,7 +177,7 @@ fn wildcard_order_survives_a_killed_leader() {
 
     // A record leaves the store only when no deposed leader can still publish it.
     let is_forgotten = || (0..3).any(|index| world.agent_log(index).contains("removed a DNS-01 record"));
-    until_within_minutes("the stored records are deleted", is_forgotten);
+    until_within(ORDER_TIMEOUT, "the stored records are deleted", is_forgotten);
 }
 
 fn order_without_self_check_needs_no_resolver(world: &World, survivor: usize) {
@@ -181,7 +187,7 @@ fn order_without_self_check_needs_no_resolver(world: &World, survivor: usize) {
     unchecked["metadata"]["annotations"] = json!({"skein.dev/acme-self-check": "false"});
     world.apply(survivor, &unchecked);
 
-    until_within_minutes("it is issued after the fixed delay", || {
+    until_within(ORDER_TIMEOUT, "it is issued after the fixed delay", || {
         world.get(survivor, "certificate", "unchecked")["status"]["conditions"][0]["status"] == "True"
     });
 }
@@ -226,7 +232,9 @@ fn split_dns_is_bypassed_and_a_slow_failure_is_reported() {
     delegate_to("stale.zone.test");
     world.apply(0, &certificate("default", "slow", &["slow.zone.test"]));
     let failure = "the TXT records did not appear";
-    until_within_minutes("the failure is listed", || {
+
+    // The order fails only after it has waited for the records in vain.
+    until_within(PROPAGATION_TIMEOUT + REPORT_TIMEOUT, "the failure is listed", || {
         try_sh(world, 0, "skein why -o json").1.contains(failure)
     });
 
@@ -249,11 +257,10 @@ fn renewal_continues_without_the_check(world: &World) {
     world.apply(0, &due);
 
     until_event(world, "SelfCheckSkipped");
-    until_within_minutes("it is renewed", || chain() != old_chain);
+    until_within(ORDER_TIMEOUT, "it is renewed", || chain() != old_chain);
 }
 
-fn until_within_minutes(what: &str, condition: impl Fn() -> bool) {
-    let outcome =
-        testbed::clock::poll(Duration::from_secs(240), Duration::from_secs(1), || condition().then_some(()));
+fn until_within(timeout: Duration, what: &str, condition: impl Fn() -> bool) {
+    let outcome = testbed::clock::poll(timeout, Duration::from_secs(1), || condition().then_some(()));
     assert!(outcome.is_some(), "{what}");
 }

@@ -12,7 +12,7 @@ use crate::world::{ENVELOPE_BYTES, World};
 
 /// A joint configuration must end within this time, provided that one leader and a majority of both voter
 /// sets are healthy and connected.
-const JOINT_MS: u64 = 3_000;
+pub const JOINT_MS: u64 = 3_000;
 /// Fewer voters than this cannot tolerate a failure.
 const MIN_SAFE_VOTERS: usize = 3;
 /// The first bytes of an encoded append: the tag of the message type field, and its value.

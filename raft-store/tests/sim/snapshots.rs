@@ -2,7 +2,8 @@
 
 use raft_store::*;
 
-use crate::scenarios::{propose, put, settle, world};
+use crate::membership::JOINT_MS;
+use crate::scenarios::{grow_and_open_session, propose, put, settle, world};
 use crate::world::{Faults, NO_FAULTS, World};
 
 /// Isolates a follower until it needs a snapshot. The writes continue from `sequence`.
@@ -66,4 +67,44 @@ fn snapshot_survives_broken_and_repeated_transfers() {
     }
 
     assert!(outcomes.iter().all(|outcome| world.counters.contains_key(*outcome)), "{:?}", world.counters);
+}
+
+/// Regression test for seed 684699549: the check of joint configurations counted a voter that could not learn that
+/// it needs a snapshot.
+#[test]
+fn joint_configuration_waits_for_a_muted_leaders_snapshot() {
+    /// With this seed, no snapshot fits into a Raft message.
+    const SEED: u64 = 45;
+    const LEARNER: u64 = 4;
+
+    let mut world = grow_and_open_session(World::new(SEED, 4), &[2, 3], &[LEARNER]);
+    assert_eq!(world.config(1, 0).snapshot_message_bytes, 0);
+    settle(&mut world);
+
+    let leader = world.leader().unwrap();
+    let lagging_voter = leader % 3 + 1;
+    let removed_voter = lagging_voter % 3 + 1;
+
+    world.muted.extend(1..=4);
+    fall_behind(&mut world, lagging_voter, &mut 0);
+    world.cut_links.clear();
+
+    let needs_snapshot = |w: &World| {
+        let peers = w.status(leader).unwrap().peers;
+        peers.iter().any(|peer| peer.id.0 == lagging_voter && peer.in_snapshot)
+    };
+    assert!(world.run_until(5_000, needs_snapshot), "{:?}", world.status(leader));
+
+    // The new voters then have no majority without the lagging one.
+    world.crash(LEARNER);
+    let id = world.clients.next_proposal_id();
+    let changes = vec![MemberChange::Remove(NodeId(removed_voter)), MemberChange::AddVoter(NodeId(LEARNER))];
+    world.input(leader, Input::ChangeMembers { id, changes });
+
+    world.run_for(2 * JOINT_MS);
+    assert_eq!(world.leader(), Some(leader));
+    assert!(world.members().is_joint());
+
+    world.muted.clear();
+    assert!(world.run_until(10_000, |w| !w.members().is_joint()), "{:?}", world.status(leader));
 }

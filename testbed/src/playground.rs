@@ -5,6 +5,7 @@
 mod forwards;
 mod owner;
 mod protocol;
+mod sweeper;
 
 use std::io::{self, BufRead, BufReader};
 use std::net::Ipv4Addr;
@@ -73,8 +74,10 @@ pub enum Action {
         #[command(flatten)]
         location: ClusterDirectory,
     },
-    /// Stop the cluster and delete its disks. Logs are kept.
+    /// Stop the cluster and the processes of `shell outside`, and delete its disks. Logs are kept.
     Down(ClusterDirectory),
+    #[command(hide = true)]
+    Sweep { namespace: PathBuf },
 }
 
 #[derive(Debug, Clone, Copy, Default, ValueEnum)]
@@ -136,6 +139,7 @@ pub fn run(action: Action) -> io::Result<()> {
             println!("{}", location.request::<Endpoint>(&Request::Forward { port, address, local })?.local);
         }
         Action::Down(location) => location.down()?,
+        Action::Sweep { namespace } => sweeper::run(&namespace)?,
     }
 
     Ok(())

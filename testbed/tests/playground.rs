@@ -548,6 +548,38 @@ fn killed_owner_leaks_nothing_and_down_cleans_up() {
     play.assert_refused("status", "no cluster is running");
 }
 
+/// Leaves a background process and a daemon running in the clients' network, and returns their PIDs.
+fn leave_outside_processes(play: &Playground) -> Vec<i32> {
+    let in_background = "sleep 600 >/dev/null 2>&1 & echo $!";
+    let output = play.run_on("outside", &format!("{in_background}; setsid --wait sh -c '{in_background}'"));
+
+    let pids: Vec<i32> = output.lines().map(|line| line.parse().unwrap()).collect();
+    assert_eq!(running_count(&pids), 2, "{output}");
+    pids
+}
+
+fn running_count(pids: &[i32]) -> usize {
+    pids.iter().filter_map(|pid| testbed::process_start(*pid)).count()
+}
+
+#[test]
+fn outside_processes_end_with_their_own_cluster() {
+    let stopped = Playground::new();
+    stopped.run_ok("up --nodes 1");
+    let stopped_pids = leave_outside_processes(&stopped);
+
+    let killed = Playground::new();
+    killed.run_ok("up --nodes 1");
+    let killed_pids = leave_outside_processes(&killed);
+
+    stopped.run_ok("down");
+    until("the processes to end with 'down'", || (running_count(&stopped_pids) == 0).then_some(()));
+    assert_eq!(running_count(&killed_pids), 2, "those of another cluster continue");
+
+    ok(Command::new("sh").args(["-c", &format!("kill -KILL {}", killed.status()["pid"])]));
+    until("the processes to end with the owner", || (running_count(&killed_pids) == 0).then_some(()));
+}
+
 /// Serves the small image on loopback under any name, also when it is asked as a proxy. It answers a
 /// CONNECT itself, and sends the head of every request to the channel.
 fn start_mock_registry() -> (u16, std::sync::mpsc::Receiver<String>) {

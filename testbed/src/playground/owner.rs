@@ -1,6 +1,7 @@
 //! The background process that holds a cluster and answers the commands on a socket for root.
 //!
-//! If it is killed, the kernel ends the nodes, and the next `up` or `down` removes their files.
+//! If it is killed, the kernel ends the nodes, the sweeper ends the processes of `shell outside`, and the next
+//! `up` or `down` removes their files.
 
 use std::fs::File;
 use std::io::{self, BufReader};
@@ -16,6 +17,7 @@ use serde_json::{Value, json};
 
 use super::forwards::{ForwardSpec, Forwards};
 use super::protocol::{self, CONTROL_SOCKET, Launch, Request, Status};
+use super::sweeper::Sweeper;
 use crate::clock;
 use crate::cluster::forward::Forward;
 use crate::cluster::{Cluster, ClusterError, DriverKind};
@@ -44,7 +46,7 @@ pub fn serve(launch: &str) -> io::Result<()> {
     protocol::send(io::stdout(), &start_result.as_ref().map(drop).map_err(ToString::to_string))?;
 
     // `up` prints the error that was just sent.
-    let Ok((owner, control)) = start_result else { return Ok(()) };
+    let Ok((owner, control, sweeper)) = start_result else { return Ok(()) };
 
     confirmation.recv().map_err(io::Error::other)?;
     let log = File::create(owner.cluster.directory().join("testbed.log"))?;
@@ -58,6 +60,7 @@ pub fn serve(launch: &str) -> io::Result<()> {
     }
 
     drop(control);
+    drop(sweeper);
 
     // A request that is still running, such as a drain, is not waited for: `down` removes what is left.
     let is_idle = || (Arc::strong_count(&owner) == 1).then_some(());
@@ -67,10 +70,11 @@ pub fn serve(launch: &str) -> io::Result<()> {
 }
 
 impl Owner {
-    fn start(launch: Launch, stop: mpsc::Sender<()>) -> io::Result<(Arc<Owner>, Forward)> {
+    fn start(launch: Launch, stop: mpsc::Sender<()>) -> io::Result<(Arc<Owner>, Forward, Sweeper)> {
         let start = if launch.bare { Cluster::create_bare } else { Cluster::start };
         let cluster = start(&launch.config).map_err(io::Error::other)?;
         let directory = cluster.directory().to_owned();
+        let sweeper = Sweeper::start(cluster.outside())?;
 
         let mut forwards = Forwards::default();
         if !launch.bare {
@@ -91,7 +95,7 @@ impl Owner {
             }
         })?;
 
-        Ok((owner, control))
+        Ok((owner, control, sweeper))
     }
 
     fn serve_client(&self, client: &UnixStream) -> io::Result<()> {

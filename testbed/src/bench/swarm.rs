@@ -23,6 +23,8 @@ const UPDATE_BATCH: usize = 3;
 const JOB_PODS: usize = 1_000;
 const JOB_PARALLELISM: usize = 30;
 const FAILOVER_REPLICAS: usize = 6;
+/// A node that has just rejoined, or is overloaded, may get no replica.
+const PLACEMENT_ATTEMPTS: usize = 5;
 const TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The heartbeats to try, in milliseconds. Swarm's default is 5,000.
@@ -56,6 +58,12 @@ struct Replica {
     id: String,
     host: String,
     version: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Leader,
+    Follower,
 }
 
 type Measurement = fn(&Cluster, &dyn Orchestrator) -> Result<f64, BenchError>;
@@ -189,9 +197,8 @@ fn compare_failover(
     systems: [&dyn Orchestrator; 2],
     settings: &str,
 ) -> Result<(), BenchError> {
-    let of_follower: Measurement =
-        |cluster, system| time_failover(cluster, system, (system.leader()? + 1) % NODES);
-    let of_leader: Measurement = |cluster, system| time_failover(cluster, system, system.leader()?);
+    let of_follower: Measurement = |cluster, system| time_failover(cluster, system, Role::Follower);
+    let of_leader: Measurement = |cluster, system| time_failover(cluster, system, Role::Leader);
 
     for (role, measurement) in [("a follower", of_follower), ("the leader", of_leader)] {
         let what = format!("{role} loses power, until its replicas run elsewhere, with {settings}");
@@ -200,16 +207,39 @@ fn compare_failover(
     Ok(())
 }
 
-fn time_failover(cluster: &Cluster, system: &dyn Orchestrator, victim: usize) -> Result<f64, BenchError> {
-    deploy(cluster, system, FAILOVER_REPLICAS)?;
+/// Deploys the service, and returns a node in this role that has a replica.
+fn deploy_for_failover(
+    cluster: &Cluster,
+    system: &dyn Orchestrator,
+    role: Role,
+) -> Result<usize, BenchError> {
+    for _ in 0..PLACEMENT_ATTEMPTS {
+        deploy(cluster, system, FAILOVER_REPLICAS)?;
 
-    let host = &system.hosts()[victim];
-    let witness = (victim + 1) % NODES;
-    let is_elsewhere = |replica: &Replica| replica.host != host.name();
-    if system.replicas(witness)?.iter().all(is_elsewhere) {
-        return Err(std::io::Error::other(format!("{} has no replica to lose", host.name())).into());
+        let leader = system.leader()?;
+        let replicas = system.replicas(0)?;
+        let role_of = |node: usize| if node == leader { Role::Leader } else { Role::Follower };
+        let has_replica =
+            |node: usize| replicas.iter().any(|replica| replica.host == system.hosts()[node].name());
+
+        let mut nodes = (leader..leader + NODES).map(|node| node % NODES);
+        if let Some(victim) = nodes.find(|node| role_of(*node) == role && has_replica(*node)) {
+            return Ok(victim);
+        }
+
+        system.remove()?;
     }
 
+    let message = format!("{} placed no replica on a node with the role {role:?}", system.name());
+    Err(std::io::Error::other(message).into())
+}
+
+fn time_failover(cluster: &Cluster, system: &dyn Orchestrator, role: Role) -> Result<f64, BenchError> {
+    let victim = deploy_for_failover(cluster, system, role)?;
+    let host = &system.hosts()[victim];
+    let witness = (victim + 1) % NODES;
+
+    let is_elsewhere = |replica: &Replica| replica.host != host.name();
     let kill = || Ok(host.kill(KillMode::Silent)?);
     let time = time_until(cluster, || system.replicas(witness), FAILOVER_REPLICAS, is_elsewhere, kill)?;
 

@@ -4,6 +4,7 @@
 #[path = "cluster/support"]
 mod support {
     pub mod cases;
+    pub mod run_directory;
 }
 
 use std::io::{BufRead, BufReader, Write};
@@ -17,12 +18,13 @@ use sha2::{Digest, Sha256};
 use testbed::{clock, slowdown, small_image};
 
 use support::cases::{cases, run_in_order};
+use support::run_directory::{self, KeptOnFailure};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A copy of the two binaries under their packaged names, and a cluster directory. Dropping it runs `down`.
 struct Playground {
-    root: tempfile::TempDir,
+    root: KeptOnFailure,
 }
 
 /// A link saves time and space, but cannot cross file systems.
@@ -33,26 +35,26 @@ fn link_or_copy(from: &Path, to: &Path) {
 }
 
 impl Playground {
-    fn new() -> Playground {
-        let root = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    fn new(name: &str) -> Playground {
+        let root = KeptOnFailure(run_directory::create(&format!("playground-{name}")));
         let testbed = Path::new(env!("CARGO_BIN_EXE_testbed"));
         let skein = std::env::var_os("SKEIN_BIN").map_or(testbed.with_file_name("skein"), PathBuf::from);
 
-        link_or_copy(testbed, &root.path().join("skein-testbed"));
-        link_or_copy(&skein, &root.path().join("skein"));
+        link_or_copy(testbed, &root.join("skein-testbed"));
+        link_or_copy(&skein, &root.join("skein"));
         Playground { root }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.root.path().join(name)
+        self.root.join(name)
     }
 
     /// With an empty environment, so that no proxy or cluster of the user's is involved.
     fn program(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new(program);
-        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap()).env("HOME", self.root.path());
+        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap()).env("HOME", self.root.as_os_str());
         command.env("SKEIN_TEST_SLOWDOWN", slowdown::factor().unwrap().to_string());
-        command.current_dir(self.root.path());
+        command.current_dir(self.root.as_os_str());
         command
     }
 
@@ -127,6 +129,11 @@ impl Playground {
 impl Drop for Playground {
     fn drop(&mut self) {
         let _ = self.command("down").output();
+
+        // A failed test keeps the directory, but needs only its logs.
+        for binary in ["skein-testbed", "skein", "original"] {
+            let _ = std::fs::remove_file(self.path(binary));
+        }
     }
 }
 
@@ -178,7 +185,7 @@ spec: {defaultBackend: {service: {name: web, port: {number: 80}}}}
 
 #[test]
 fn every_fault_command_has_its_effect() {
-    let play = Playground::new();
+    let play = Playground::new("faults");
     assert!(play.run_ok("up --nodes 3").contains("skein-testbed kill"));
     deploy_web(&play);
 
@@ -463,7 +470,7 @@ fn membership(play: &Playground) {
 #[test]
 fn clock_fault_offsets_only_skein_across_reboots() {
     const DAY_S: i64 = 86_400;
-    let play = Playground::new();
+    let play = Playground::new("clock");
     play.run_ok("up --nodes 1");
 
     // The agent stamps a new object, and its log, with its own time.
@@ -498,7 +505,7 @@ fn clock_fault_offsets_only_skein_across_reboots() {
 
 #[test]
 fn upgrade_is_rehearsed_on_copies_of_the_binary() {
-    let play = Playground::new();
+    let play = Playground::new("upgrade");
     ok(play.program("sh").args(["-ec", "strip -o original skein; rm skein; cp original skein"]));
     play.run_ok("up --nodes 2 --upgradable");
 
@@ -525,7 +532,7 @@ fn upgrade_is_rehearsed_on_copies_of_the_binary() {
 
 #[test]
 fn killed_owner_leaks_nothing_and_down_cleans_up() {
-    let play = Playground::new();
+    let play = Playground::new("owner");
     play.assert_refused("up --nodes 0", "1 to 250");
     play.run_ok("up --nodes 1");
     play.assert_refused("remove host1", "no other node");
@@ -564,11 +571,11 @@ fn running_count(pids: &[i32]) -> usize {
 
 #[test]
 fn outside_processes_end_with_their_own_cluster() {
-    let stopped = Playground::new();
+    let stopped = Playground::new("stopped");
     stopped.run_ok("up --nodes 1");
     let stopped_pids = leave_outside_processes(&stopped);
 
-    let killed = Playground::new();
+    let killed = Playground::new("killed");
     killed.run_ok("up --nodes 1");
     let killed_pids = leave_outside_processes(&killed);
 
@@ -626,7 +633,7 @@ fn start_mock_registry() -> (u16, std::sync::mpsc::Receiver<String>) {
 
 #[test]
 fn allow_pulls_works_directly_and_through_a_proxy() {
-    let play = Playground::new();
+    let play = Playground::new("pulls");
     let (port, heads) = start_mock_registry();
     let proxy = format!("http://me:secret@127.0.0.1:{port}");
     ok(play.command("up --nodes 1 --allow-pulls").env("HTTPS_PROXY", &proxy).env("HTTP_PROXY", &proxy));

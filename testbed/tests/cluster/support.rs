@@ -11,6 +11,7 @@ pub mod ingress;
 pub mod leaks;
 pub mod receiver;
 pub mod registry_client;
+pub mod run_directory;
 pub mod services;
 pub mod shell;
 pub mod stop;

@@ -1,9 +1,12 @@
 //! `testbed run` and `testbed chaos`, used as CI would use them. No test asserts a failover time.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers fail as the test does")]
 
+#[path = "../cluster/support/run_directory.rs"]
+mod run_directory;
+
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -11,6 +14,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use testbed::slowdown::{self, stretch};
+
+use run_directory::KeptOnFailure;
 
 const CHECKERS: [&str; 12] = [
     "writes",
@@ -31,21 +36,17 @@ struct Run {
     code: Option<i32>,
     output: String,
     report: Value,
-    directory: PathBuf,
 }
 
-fn directory(name: &str) -> PathBuf {
-    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("scenarios").join(name);
-    fs::create_dir_all(&directory).unwrap();
-    directory
+fn new_directory(name: &str) -> KeptOnFailure {
+    KeptOnFailure(run_directory::create(&format!("scenario-{name}")))
 }
 
-fn run_testbed(name: &str, args: &[&str]) -> Run {
-    let directory = directory(name);
+fn run_testbed(directory: &Path, args: &[&str]) -> Run {
     let output = Command::new(env!("CARGO_BIN_EXE_testbed"))
         .args(args)
         .arg("--directory")
-        .arg(&directory)
+        .arg(directory)
         .output()
         .unwrap();
 
@@ -53,14 +54,14 @@ fn run_testbed(name: &str, args: &[&str]) -> Run {
         .map_or(Value::Null, |text| serde_json::from_str(&text).unwrap());
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
 
-    Run { code: output.status.code(), output: text, report, directory }
+    Run { code: output.status.code(), output: text, report }
 }
 
-fn run_scenario(name: &str, text: &str) -> Run {
+fn run_scenario(directory: &Path, text: &str) -> Run {
     let web = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/scenarios/apps/web.yaml");
-    let file = directory(name).join("scenario.yaml");
+    let file = directory.join("scenario.yaml");
     fs::write(&file, format!("manifests: ['{}']\n{text}", web.display())).unwrap();
-    run_testbed(name, &["run", file.to_str().unwrap()])
+    run_testbed(directory, &["run", file.to_str().unwrap()])
 }
 
 /// The time between a probe's samples.
@@ -94,7 +95,8 @@ impl Run {
 
 #[test]
 fn chaos_for_a_minute_breaks_no_guarantee() {
-    let run = run_testbed("chaos", &["chaos", "--minutes", "1", "--seed", "3"]);
+    let directory = new_directory("chaos");
+    let run = run_testbed(&directory, &["chaos", "--minutes", "1", "--seed", "3"]);
     assert_eq!((run.code, run.checks("passed")), (Some(0), CHECKERS.to_vec()), "{}", run.output);
 }
 
@@ -113,8 +115,9 @@ fn sabotage_fails_every_targeted_checker() {
         "diagnosis",
     ];
 
+    let directory = new_directory("sabotage");
     let run = run_testbed(
-        "sabotage",
+        &directory,
         &["chaos", "--minutes", "0.01", "--seed", "1", "--sabotage", &targets.join(",")],
     );
     assert_eq!((run.code, run.checks("failed")), (Some(1), targets.to_vec()), "{}", run.output);
@@ -150,25 +153,28 @@ timeline:
 duration: 7s
 budget: 60s"
     );
-    let run = run_scenario("holds", &scenario);
+    let directory = new_directory("holds");
+    let run = run_scenario(&directory, &scenario);
 
     assert_eq!((run.code, run.checks("passed").len()), (Some(0), 10), "{}", run.output);
     assert_eq!((&run.report["version"], run.event_count("fault")), (&Value::from(1), 1));
     assert!(run.event_count("leader") >= 2, "{}", run.output);
-    assert!(fs::read_to_string(run.directory.join("report.html")).unwrap().contains("<svg"));
+    assert!(fs::read_to_string(directory.join("report.html")).unwrap().contains("<svg"));
 }
 
 #[test]
 fn full_store_node_follows_changes_or_is_not_ready() {
+    let directory = new_directory("full-store");
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios/full-store.yaml");
-    let run = run_testbed("full-store", &["run", file.to_str().unwrap()]);
+    let run = run_testbed(&directory, &["run", file.to_str().unwrap()]);
     assert_eq!(run.code, Some(0), "{}", run.output);
 }
 
 #[test]
 fn scenario_over_budget_fails_and_keeps_logs() {
+    let directory = new_directory("exceeds");
     let run = run_scenario(
-        "exceeds",
+        &directory,
         "nodes: 1
 probes: [{name: web, http: 'http://host1:30080/', timeout: 500ms}]
 timeline: [{at: 1s, do: kill host1}]
@@ -177,33 +183,34 @@ budget: 2s",
     );
 
     assert_eq!((run.code, run.checks("failed")), (Some(1), vec!["budget:web"]), "{}", run.output);
-    assert!(run.directory.join("evidence/host1.log").exists() && run.output.contains("--seed"));
+    assert!(directory.join("evidence/host1.log").exists() && run.output.contains("--seed"));
 }
 
 #[test]
 fn invalid_file_is_rejected_before_a_cluster_starts() {
-    let run = run_scenario("invalid", "probes: [{dns: web}]\ntimeline:\n  - {at: 1s, do: kill host7}\n");
+    let directory = new_directory("invalid");
+    let run = run_scenario(&directory, "probes: [{dns: web}]\ntimeline:\n  - {at: 1s, do: kill host7}\n");
     assert_eq!(run.code, Some(2));
     assert!(run.output.contains("scenario.yaml:4: unknown node 'host7'"), "{}", run.output);
-    assert!(!run.directory.join("cluster").exists());
+    assert!(!directory.join("cluster").exists());
 
-    let run = run_scenario("invalid", "probes: [{dns: web}]\nsetup: [skein get nodes, skein scael]\n");
+    let run = run_scenario(&directory, "probes: [{dns: web}]\nsetup: [skein get nodes, skein scael]\n");
     assert!(run.output.contains("scenario.yaml:3: unknown command 'skein scael'"), "{}", run.output);
 }
 
 #[test]
 fn interrupted_run_reports_and_locks_its_directory() {
-    let directory = directory("interrupted");
+    let directory = new_directory("interrupted");
     let file = directory.join("scenario.yaml");
     fs::write(&file, "nodes: 1\nprobes: [{tcp: 'host1:6443'}]\nduration: 5m\n").unwrap();
 
     let mut command = Command::new(env!("CARGO_BIN_EXE_testbed"));
-    command.arg("run").arg(&file).arg("--directory").arg(&directory).stdout(Stdio::piped());
+    command.arg("run").arg(&file).arg("--directory").arg(directory.as_os_str()).stdout(Stdio::piped());
 
     let mut first = command.spawn().unwrap();
     let mut lines = BufReader::new(first.stdout.take().unwrap()).lines().map(Result::unwrap);
     let has_started = lines.any(|line| line == "The timeline starts.");
-    let second = run_testbed("interrupted", &["run", file.to_str().unwrap()]);
+    let second = run_testbed(&directory, &["run", file.to_str().unwrap()]);
 
     kill(Pid::from_raw(first.id().cast_signed()), Signal::SIGINT).unwrap();
     let output = lines.collect::<Vec<_>>().join("\n");
@@ -211,14 +218,15 @@ fn interrupted_run_reports_and_locks_its_directory() {
     assert!(output.contains("was interrupted"), "{output}");
     assert!(fs::read_to_string(directory.join("report.html")).unwrap().contains(">interrupted<"));
 
-    let down = run_testbed("interrupted", &["down"]);
+    let down = run_testbed(&directory, &["down"]);
     assert!(down.output.contains("The cluster is down"), "{}", down.output);
     assert!(second.code == Some(2) && second.output.contains(&first.id().to_string()), "{}", second.output);
 }
 
 #[test]
 fn foreign_report_is_kept() {
-    fs::write(directory("foreign").join("report.json"), "7").unwrap();
-    let run = run_scenario("foreign", "probes: [{dns: web}]");
+    let directory = new_directory("foreign");
+    fs::write(directory.join("report.json"), "7").unwrap();
+    let run = run_scenario(&directory, "probes: [{dns: web}]");
     assert_eq!((run.code, run.report), (Some(2), Value::from(7)), "{}", run.output);
 }

@@ -1,7 +1,6 @@
 //! The shared fixture of the cluster tests: a testbed with agents, and helpers to query them.
 
 use std::io::{Read, Write};
-use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -9,11 +8,15 @@ use testbed::formation::{Formation, init_command};
 use testbed::http::Api;
 use testbed::{Host, HostError, Testbed, TestbedConfig};
 
+use crate::support::run_directory::{self, KeptOnFailure};
+
 /// The timeout of [`World::until`].
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The fields are dropped in this order.
 pub struct World {
     pub testbed: Testbed,
+    _directory: KeptOnFailure,
 }
 
 impl World {
@@ -24,13 +27,12 @@ impl World {
 
     /// The default settings, for a test that changes some of them.
     pub fn config(hosts: usize, name: &str) -> TestbedConfig {
-        let directory =
-            PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
-        TestbedConfig::new(name, hosts, directory)
+        TestbedConfig::new(name, hosts, run_directory::create(name))
     }
 
     pub fn with_config(config: TestbedConfig) -> World {
-        World { testbed: Testbed::create(config).unwrap() }
+        let directory = KeptOnFailure(config.directory.clone());
+        World { testbed: Testbed::create(config).unwrap(), _directory: directory }
     }
 
     /// Hosts whose agents belong to no cluster yet.

@@ -16,5 +16,6 @@ pub mod services;
 pub mod shell;
 pub mod stop;
 pub mod volumes;
+pub mod waits;
 pub mod workloads;
 pub mod world;

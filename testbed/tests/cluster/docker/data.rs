@@ -11,6 +11,7 @@ use serde_json::json;
 use testbed::{KillMode, OUTSIDE_ADDRESS};
 
 use crate::support::cases::{cases, run_in_order};
+use crate::support::waits::until_program_is_loaded;
 use crate::support::world::{World, pod};
 
 /// A shell on the first host.
@@ -303,11 +304,8 @@ fn udp_flows_reach_a_newly_published_port() {
     // The previous container sent first, from the published port, as a VPN peer does.
     run("-p 514:514/udp");
 
-    // On a busy machine, a process that has just started may not have its program's name yet.
-    sh.until("busybox pidof sleep | busybox wc -w", "1");
-
     let init = world.host(0).init_pid().unwrap();
-    let pid = sh.run("busybox pidof sleep");
+    let pid = until_program_is_loaded(world, 0, "sleep 1000");
     let network = File::open(format!("/proc/{init}/root/proc/{pid}/ns/net")).unwrap();
     let bind = || setns(&network, CloneFlags::CLONE_NEWNET).map(|()| UdpSocket::bind("0.0.0.0:514"));
     let in_container = world.host(0).within(bind).unwrap().unwrap().unwrap();

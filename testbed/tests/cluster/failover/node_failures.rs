@@ -7,6 +7,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::KillMode;
 
+use crate::support::waits::holds_throughout;
 use crate::support::world::{World, pod, web_deployment};
 
 fn leader_name(world: &World, seen_by: usize) -> Option<String> {
@@ -100,10 +101,9 @@ fn node_cut_off_from_only_the_leader_is_alive() {
     world.testbed.cut("host4", &old_leader).unwrap();
 
     // Indirect probes usually prevent a suspicion. If one arises, a voter vetoes it.
-    let death = testbed::clock::observe(Duration::from_secs(10), Duration::from_millis(50), || {
-        (world.member_state(witness, "host4") == "dead").then_some(())
-    });
-    assert!(death.is_none(), "the others reach it");
+    let survives =
+        holds_throughout(Duration::from_secs(10), || world.member_state(witness, "host4") != "dead");
+    assert!(survives, "the others reach it");
 
     world.until("a voter that reaches it leads", || {
         leader_name(&world, 3).is_some_and(|leader| leader != old_leader)
@@ -199,12 +199,11 @@ fn voter_vetoes_the_death_of_a_suspected_node() {
         world.testbed.cut(&name, &old_leader).unwrap();
         world.run(victim, &["kill", "-CONT", &pid]);
 
-        let death = testbed::clock::observe(Duration::from_secs(4), Duration::from_millis(50), || {
-            (world.member_state(witness, &name) == "dead").then_some(())
-        });
+        let survives =
+            holds_throughout(Duration::from_secs(4), || world.member_state(witness, &name) != "dead");
         world.testbed.heal().unwrap();
 
-        death.is_none() && vetoes() > earlier_vetoes
+        survives && vetoes() > earlier_vetoes
     });
 
     assert!(was_vetoed, "the leader asked the voters, and one that reached it was enough");
@@ -273,8 +272,6 @@ fn deleted_node_object_is_recreated() {
     world.run(0, &["skein", "node", "rm", "host2", "--force"]);
     assert_eq!(world.get(0, "node", "host2"), Value::Null);
 
-    let reappearance = testbed::clock::observe(Duration::from_secs(3), Duration::from_millis(50), || {
-        (world.get(0, "node", "host2") != Value::Null).then_some(())
-    });
-    assert!(reappearance.is_none(), "a removed node gets no Node object");
+    let stays_absent = holds_throughout(Duration::from_secs(3), || world.get(0, "node", "host2").is_null());
+    assert!(stays_absent, "a removed node gets no Node object");
 }

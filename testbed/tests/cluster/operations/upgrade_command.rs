@@ -6,6 +6,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::support::shell::sh;
+use crate::support::waits::{holds_throughout, until_program_is_loaded};
 use crate::support::world::{World, web_deployment};
 use crate::upgrade::{builds, start_installed_agent};
 
@@ -34,9 +35,11 @@ fn upgrade_installs_only_a_valid_binary() {
     world.apply(0, &web_deployment("web", 2));
     world.until("they run", || world.running_pod_nodes(0, "web").len() == 2);
 
-    // A container is running before its shell has started the server.
+    for host in 0..2 {
+        until_program_is_loaded(world, host, "httpd");
+    }
+
     let containers = || [0, 1].map(|host| sh(world, host, "grep -ls '^httpd' /proc/[0-9]*/cmdline | sort"));
-    world.until("each node has a server", || containers().iter().all(|processes| !processes.is_empty()));
     let original_containers = containers();
 
     let version = sh(world, 0, "skein version");
@@ -151,10 +154,7 @@ fn only_the_upgrading_node_outlasts_a_partition() {
     world.until("the leader defers the death", || {
         [0, 2].iter().any(|index| world.testbed.logs(name(*index)).unwrap().contains("not declared dead yet"))
     });
-    let death = testbed::clock::observe(Duration::from_secs(4), Duration::from_millis(50), || {
-        (states()[1] == "dead").then_some(())
-    });
-    assert_eq!(death, None);
+    assert!(holds_throughout(Duration::from_secs(4), || states()[1] != "dead"));
 
     heal();
     assert_eq!((world.pod_names(0, "web"), world.running_pod_nodes(0, "web").len()), (pods, 1));

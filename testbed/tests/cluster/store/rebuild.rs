@@ -8,6 +8,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::support::disks::{STORE_DIRECTORY, crc32c, with_small_disks};
+use crate::support::waits::until_caught_up;
 use crate::support::world::{World, pod};
 
 fn log_files(world: &World, index: usize, prefix: &str) -> Vec<PathBuf> {
@@ -273,10 +274,7 @@ fn observer_recovers_from_a_corrupt_sole_voter() {
         write_map(&world, victim, &format!("m{n}"));
     }
 
-    world.until("the other has it", || {
-        let path = "/api/v1/namespaces/default/configmaps/m4?resourceVersion=0";
-        world.api(observer).get(path).is_ok()
-    });
+    until_caught_up(&world, observer);
     world.host(victim).stop_agent(Signal::SIGTERM).unwrap();
     corrupt_log(&world, victim);
     world.host(victim).start_agent_with(&[], false).unwrap();

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use testbed::KillMode;
 
+use crate::support::waits::until_caught_up;
 use crate::support::world::World;
 
 fn voters(world: &World, index: usize) -> Vec<String> {
@@ -207,6 +208,9 @@ fn seven_nodes_die_with_one_election_each() {
 
     let text = world.run(survivors[0], &["skein", "cluster", "status"]);
     assert!(text.contains("2 of 3 voters are reachable: one more failure stops writes"), "{text}");
+
+    // It cannot learn of the last commits once it is alone.
+    until_caught_up(&world, survivors[0]);
 
     // Without a majority, the last node explains the failure and names the remedy.
     world.host(survivors[1]).kill(KillMode::Silent).unwrap();

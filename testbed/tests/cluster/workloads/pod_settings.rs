@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use nix::sys::signal::Signal;
 
 use crate::support::cases::{cases, run_in_order};
+use crate::support::waits::until_program_is_loaded;
 use crate::support::world::{World, pod, web_deployment};
 
 /// A job whose pods run on the first host.
@@ -150,8 +151,7 @@ fn dns_works_while_the_local_agent_is_down(world: &World) {
         world.host(0).run(words).unwrap().stdout == "hello\n"
     });
 
-    let find = "for p in /proc/[0-9]*; do [ \"$(tr '\\0' ' ' < $p/cmdline)\" = 'sleep 4711 ' ] && echo ${p#/proc/}; done 2>/dev/null; true";
-    let pid = world.run(1, &["sh", "-c", find]).trim().to_owned();
+    let pid = until_program_is_loaded(world, 1, "sleep 4711").to_string();
     let enter = ["nsenter", "-t", &pid, "-m", "-n", "--"];
     let wget_in_pod: Vec<&str> = enter.iter().chain(&["/bin/busybox"]).chain(&wget).copied().collect();
     assert_eq!(world.run(1, &wget_in_pod), "hello\n");

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::assert_fails;
 use super::server::{AUTHENTICATION_MAP, Server};
 use crate::support::api_client::ApiClient;
+use crate::support::waits::until_caught_up;
 use crate::support::world::World;
 
 const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
@@ -93,10 +94,10 @@ pub fn leaves_the_metrics_api_alone(world: &World) {
 
 /// After a change of leader.
 pub fn reports_a_lost_server(world: &World, host: usize) {
-    // A node forwards by its own copy of the store. A read makes that copy current.
+    // A node forwards by its own copy of the store.
     let delete_and_catch_up = |path: &str| {
         world.api(host).delete(path).unwrap();
-        assert_fails(world.api(host).get(path), "404");
+        until_caught_up(world, host);
     };
 
     world.api(host).get(THINGS).unwrap();

@@ -12,6 +12,7 @@ use crate::support::backup_steps::{
 };
 use crate::support::faults::isolate;
 use crate::support::shell::{expect_exit, sh};
+use crate::support::waits::holds_throughout;
 use crate::support::workloads::{last_beat, uptime};
 use crate::support::world::World;
 
@@ -56,9 +57,7 @@ impl Fixture {
     fn assert_stays_frozen(&self, name: &str) {
         let beat = || last_beat(&self.world, self.host, name);
         let last = beat();
-        let next =
-            clock::observe(Duration::from_secs(1), Duration::from_millis(50), || (beat() > last).then(beat));
-        assert_eq!(next, None, "{name} runs");
+        assert!(holds_throughout(Duration::from_secs(1), || beat() <= last), "{name} runs");
     }
 
     fn hold_pause(&self) -> Held {

@@ -15,7 +15,7 @@ mod wiring;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use agent_cluster::config::Config;
+use agent_cluster::config::{Config, short_timers};
 use agent_cluster::identity::pki::{self, Token};
 use agent_cluster::identity::{self, Identity};
 use agent_cluster::keyring::seal::SealKey;
@@ -184,6 +184,10 @@ pub async fn run(config: Config) -> Result<(), RunError> {
         client_limits::enable(config.user_limits);
     } else {
         ingress::clients::disable_limits();
+    }
+
+    if let Some(warning) = short_timers::warning() {
+        warn!("{warning}");
     }
 
     agent_cores::timing::set_factor(timeout_factor::saved_factor(&config.data));

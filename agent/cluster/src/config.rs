@@ -1,6 +1,7 @@
 //! The agent's configuration from its flags: defaults and validation.
 
 mod ipv6;
+pub mod short_timers;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};

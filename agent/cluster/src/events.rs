@@ -6,7 +6,6 @@ mod component;
 
 use std::collections::BTreeSet;
 
-use agent_cores::timing;
 use api::kinds::Kind;
 use api::typed::Event;
 use api::{Object, duration, keys};
@@ -18,6 +17,7 @@ use tracing::debug;
 
 use crate::clock::{self, spawn};
 use crate::cluster::Cluster;
+use crate::config::short_timers::Timer;
 use crate::store::{Store, TransactError, TransactionBuilder, read_object};
 
 /// The object that an event is about. It may be a custom resource.
@@ -171,7 +171,7 @@ impl Report {
         Event::edit(&mut event).count().set(count);
         Event::edit(&mut event).last_timestamp().set(&now);
 
-        plan.put_with_ttl(&key, event.to_vec(), timing::EVENT_LIFETIME)
+        plan.put_with_ttl(&key, event.to_vec(), Timer::EventLifetime.get())
     }
 
     fn new_event(&self, now: &str, source: &str) -> Object {

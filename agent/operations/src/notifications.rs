@@ -30,6 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent_cluster::clock;
+use agent_cluster::config::short_timers::Timer;
 use agent_cluster::store::Subscription;
 use agent_cluster::store::subscriptions::Stopped;
 use agent_objects::objects::Objects;
@@ -134,7 +135,8 @@ struct Driver<'a> {
 
 impl<'a> Driver<'a> {
     fn new(objects: &'a Objects, epoch: Epoch) -> Driver<'a> {
-        Driver { objects, epoch, planner: Planner::default(), deliveries: FuturesUnordered::new() }
+        let planner = Planner::new(Timer::AlertWindow.get());
+        Driver { objects, epoch, planner, deliveries: FuturesUnordered::new() }
     }
 
     /// Returns once there is no work left.

@@ -2,6 +2,7 @@
 //! following the stored member list.
 
 use agent_cluster::clock::{self, blocking, spawn};
+use agent_cluster::config::short_timers::Timer;
 use agent_cluster::identity::roster::{Member, Roster, read_members};
 use agent_cluster::identity::{self, roster};
 use agent_cluster::mesh::{Class, Mesh};
@@ -45,7 +46,7 @@ pub(super) async fn keep_connections(store: Store, mesh: Mesh) {
     mesh.connect_on_demand();
 
     loop {
-        clock::tick(timing::MESH_KEEP_OPEN).await;
+        clock::tick(Timer::MeshKeepOpen.get()).await;
         let voters = store.view().members().voters.clone();
         for voter in voters.iter().filter(|id| **id != mesh.me() && voters.contains(&mesh.me())) {
             mesh.keep_open(*voter, Class::Control);

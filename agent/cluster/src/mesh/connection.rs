@@ -21,6 +21,7 @@ use super::refusals::NOT_A_MEMBER_REASON;
 use super::wire::{self, Datagram};
 use super::{Class, Incoming, Mesh, tls};
 use crate::clock;
+use crate::config::short_timers::Timer;
 use crate::identity::pki;
 
 /// The approximate number of bytes of Raft messages in one write.
@@ -172,7 +173,7 @@ async fn serve(mesh: Mesh, link: Link, pair: Pair) {
     };
     let serving = Arc::new(());
     let mut idleness = Idleness::default();
-    let mut checks = tokio::time::interval(timing::MESH_IDLE_CHECK);
+    let mut checks = tokio::time::interval(Timer::MeshIdleCheck.get());
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     checks.reset();
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ::images::{CollectError, Digest, files};
 use agent_cluster::clock;
+use agent_cluster::config::short_timers::Timer;
 use agent_cluster::events::Report;
 use agent_cluster::store::{get_shared, read_object};
 use agent_objects::objects::{Freshness, holds};
@@ -21,8 +22,6 @@ use crate::images::{self, Images, build_cache, image_kind};
 
 /// Newer blobs may belong to an image that is still being loaded.
 const MIN_AGE: Duration = Duration::from_secs(3600);
-/// Batches changes of images, and delays the retry of an incomplete collection.
-const MIN_INTERVAL: Duration = Duration::from_secs(30);
 /// Data also becomes garbage without a change of images: it reaches the minimum age, or its last container ends.
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -77,7 +76,8 @@ impl CollectionError {
 /// Collects soon after the agent's start and after a change of images, until the process ends.
 pub(super) async fn run(runtime: Arc<Runtime>, images: Arc<Images>) {
     loop {
-        tokio::time::sleep(MIN_INTERVAL).await;
+        // Batches changes of images, and delays the retry of an incomplete collection.
+        tokio::time::sleep(Timer::ImageCollection.get()).await;
 
         let mut changes = images.cluster.store.subscribe().kinds(&[image_kind()]);
         // Marks all earlier changes as seen.

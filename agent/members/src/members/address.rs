@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use agent_cluster::clock;
 use agent_cluster::cluster::Cluster;
+use agent_cluster::config::short_timers::Timer;
 use agent_cluster::events::Report;
 use agent_cluster::identity::address_choice::Choice;
 use agent_cluster::identity::credential::Credential;
@@ -182,7 +183,8 @@ pub fn observe(cluster: &Cluster) -> Situation {
     let is_settled = choice.address == addresses.local && host.find(choice.address).is_some();
     let sources = if is_settled { Vec::new() } else { route_sources(cluster) };
 
-    Situation { choice, current: addresses.local, configured, host, sources }
+    let fallback_delay = Timer::AddressFallback.get();
+    Situation { choice, current: addresses.local, configured, host, sources, fallback_delay }
 }
 
 fn route_sources(cluster: &Cluster) -> Vec<IpAddr> {

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use agent_cluster::clock::{self, blocking};
-use agent_cluster::config::Config;
+use agent_cluster::config::{Config, short_timers};
 use agent_disks::disks;
 use agent_objects::objects::guards::list_shared;
 use api::typed::{PersistentVolume, Pod};
@@ -53,6 +53,7 @@ pub async fn examine(config: &Config, overlay_ports: &[u16]) -> Vec<Finding> {
     findings.extend(unreadable_tables().await);
     findings.extend(blocking(|| saved_rules::examine(Path::new("/etc"))).await.unwrap_or_default());
     findings.extend(selinux::examine());
+    findings.extend(short_timers::warning().map(|text| Finding::note("timers", text)));
     findings
 }
 

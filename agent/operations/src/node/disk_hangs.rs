@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use agent_cluster::clock;
 use agent_cluster::cluster::Cluster;
+use agent_cluster::config::short_timers::Timer;
 use agent_cluster::identity::stores::Stores;
 use agent_cluster::store::Store;
 use agent_cluster::store::own_disk::OwnDiskFault;
@@ -15,8 +16,6 @@ use tokio::sync::watch;
 
 /// The first write after a hang is presumed to hang too, until it has ended.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(2);
-/// The time without a hang after which the disk is tested.
-const RECOVERY_TIME: Duration = Duration::from_secs(20);
 
 /// Publishes whether the disk has hung lately, until the process ends.
 pub fn watch(cluster: Arc<Cluster>) -> watch::Receiver<bool> {
@@ -47,8 +46,10 @@ async fn until_hang(store: &Store) {
 }
 
 async fn until_recovery(cluster: &Cluster) {
+    let recovery_time = Timer::DiskRecovery.get();
+
     loop {
-        let is_quiet = tokio::time::timeout(RECOVERY_TIME, until_hang(&cluster.store)).await.is_err();
+        let is_quiet = tokio::time::timeout(recovery_time, until_hang(&cluster.store)).await.is_err();
         if is_quiet && responds_in_time(cluster).await {
             return;
         }

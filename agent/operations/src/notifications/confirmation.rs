@@ -1,13 +1,12 @@
 //! Decides which observations have lasted long enough to be announced, and keeps unsteady ones from flapping.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::alert::{Alert, AlertId, Observation, Observations};
 
 /// How long a tentative problem must last.
 pub const PATIENCE_MS: u64 = 30_000;
-/// How long an unsteady problem must last, and how often its alert can change.
-pub const WINDOW_MS: u64 = 60_000;
 /// How long an unsteady problem must be absent to have ended.
 pub const RECOVERY_MS: u64 = 30_000;
 
@@ -15,8 +14,9 @@ pub const RECOVERY_MS: u64 = 30_000;
 pub type Confirmed = BTreeMap<AlertId, Option<Alert>>;
 
 /// The timers of one leader.
-#[derive(Default)]
 pub struct Confirmation {
+    /// How long an unsteady problem must last, and how often its alert can change.
+    window_ms: u64,
     tentative_since_ms: BTreeMap<AlertId, u64>,
     unsteady: BTreeMap<AlertId, Track>,
 }
@@ -43,7 +43,7 @@ impl Track {
         }
     }
 
-    fn observe(&mut self, alert: &Alert, is_explained: bool, now_ms: u64) {
+    fn observe(&mut self, alert: &Alert, is_explained: bool, now_ms: u64, window_ms: u64) {
         // When a node returns, what it has affected needs time to recover.
         if self.is_explained != is_explained {
             *self = Track::new(now_ms, is_explained);
@@ -65,18 +65,26 @@ impl Track {
             self.worst = Some(alert.clone());
         }
 
-        if now_ms >= self.window_start_ms + WINDOW_MS {
+        if now_ms >= self.window_start_ms + window_ms {
             self.confirmed = self.worst.take();
             self.window_start_ms = now_ms;
         }
     }
 
-    fn next_change_ms(&self) -> u64 {
-        self.absent_since_ms.map_or(self.window_start_ms + WINDOW_MS, |since_ms| since_ms + RECOVERY_MS)
+    fn next_change_ms(&self, window_ms: u64) -> u64 {
+        self.absent_since_ms.map_or(self.window_start_ms + window_ms, |since_ms| since_ms + RECOVERY_MS)
     }
 }
 
 impl Confirmation {
+    pub fn new(window: Duration) -> Confirmation {
+        Confirmation {
+            window_ms: window.as_millis() as u64,
+            tentative_since_ms: BTreeMap::new(),
+            unsteady: BTreeMap::new(),
+        }
+    }
+
     pub fn confirm(&mut self, observations: &Observations, now_ms: u64) -> Confirmed {
         self.tentative_since_ms
             .retain(|id, _| matches!(observations.get(id), Some(Observation::Tentative(_))));
@@ -97,7 +105,7 @@ impl Confirmation {
                     let is_explained = explained_by.is_some();
                     let track =
                         self.unsteady.entry(id.clone()).or_insert_with(|| Track::new(now_ms, is_explained));
-                    track.observe(alert, is_explained, now_ms);
+                    track.observe(alert, is_explained, now_ms, self.window_ms);
                     track.confirmed.clone()
                 }
                 Observation::Undecided => None,
@@ -111,7 +119,7 @@ impl Confirmation {
     /// When the same observations give another result.
     pub fn next_change_ms(&self, now_ms: u64) -> Option<u64> {
         let tentative = self.tentative_since_ms.values().map(|since_ms| since_ms + PATIENCE_MS);
-        let unsteady = self.unsteady.values().map(Track::next_change_ms);
+        let unsteady = self.unsteady.values().map(|track| track.next_change_ms(self.window_ms));
 
         tentative.chain(unsteady).filter(|time_ms| *time_ms > now_ms).min()
     }

@@ -7,6 +7,7 @@
 mod tests;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use agent_cluster::store::TransactionBuilder;
 use api::skein_v1::DeliveryFailure;
@@ -77,7 +78,6 @@ pub struct Outcome {
 type Problems<'a> = BTreeMap<&'a AlertId, Option<Alert>>;
 
 /// The timers of one leader.
-#[derive(Default)]
 pub struct Planner {
     confirmation: Confirmation,
     /// By the receiver's ID.
@@ -113,6 +113,10 @@ enum Attempt {
 }
 
 impl Planner {
+    pub fn new(alert_window: Duration) -> Planner {
+        Planner { confirmation: Confirmation::new(alert_window), progress: BTreeMap::new() }
+    }
+
     pub fn plan(&mut self, view: &View, observations: &Observations, now: Now) -> Plan {
         let mut plan = Plan::default();
         let confirmed = self.confirmation.confirm(observations, now.monotonic_ms);

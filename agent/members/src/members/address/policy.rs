@@ -10,8 +10,6 @@ use agent_cluster::identity::address_choice::{Choice, Pin};
 
 use super::host::{Host, HostAddress, is_private};
 
-/// How long a node is without an address before it takes that of another interface.
-const FALLBACK_DELAY: Duration = Duration::from_secs(600);
 const MAX_SECONDARIES: usize = 256;
 
 #[derive(Debug, Clone)]
@@ -24,6 +22,8 @@ pub struct Situation {
     pub host: Host,
     /// The source addresses of the routes to the peers, then that of the default route.
     pub sources: Vec<IpAddr>,
+    /// How long the node is without an address before it takes that of another interface.
+    pub fallback_delay: Duration,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -192,7 +192,9 @@ impl Situation {
         }
 
         match allowed.find(|address| !address.is_tunnel) {
-            Some(address) if missing_for >= FALLBACK_DELAY => Decision::Move(address.ip, Cause::Fallback),
+            Some(address) if missing_for >= self.fallback_delay => {
+                Decision::Move(address.ip, Cause::Fallback)
+            }
             Some(address) => Decision::Wait(Obstacle::Delay(address.ip)),
             None if routed.is_empty() => Decision::Wait(Obstacle::NoRoute),
             None => Decision::Wait(Obstacle::OtherKind),

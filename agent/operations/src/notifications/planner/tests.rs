@@ -1,14 +1,17 @@
 //! Runs the planner on a store, with scripted problems, receivers and leader changes.
 
+use agent_cluster::config::short_timers::Timer;
 use agent_cluster::testing::Bed;
 use api::skein_v1::{AlertFilter, Severity};
 
 use super::*;
 use crate::notifications::alert::{AlertName, Explanation};
-use crate::notifications::confirmation::{PATIENCE_MS, RECOVERY_MS, WINDOW_MS};
+use crate::notifications::confirmation::{PATIENCE_MS, RECOVERY_MS};
 use crate::notifications::quorum_loss::QuorumLoss;
 
 const REFUSAL: &str = "400";
+const WINDOW: Duration = Timer::AlertWindow.real();
+const WINDOW_MS: u64 = WINDOW.as_millis() as u64;
 
 struct Fixture {
     bed: Bed,
@@ -21,7 +24,7 @@ impl Fixture {
     fn new(receivers: &[&str]) -> Fixture {
         let mut fixture = Fixture {
             bed: Bed::upgraded(),
-            planner: Planner::default(),
+            planner: Planner::new(WINDOW),
             observations: Observations::new(),
             now_ms: 0,
         };
@@ -194,12 +197,12 @@ fn new_leader_sends_what_the_last_one_noticed() {
     fixture.kill("a");
     fixture.run_after(0);
 
-    fixture.planner = Planner::default();
+    fixture.planner = Planner::new(WINDOW);
     fixture.observations.clear();
     let first_attempt = fixture.run_group().remove(0);
     assert_eq!(describe(&first_attempt), "r: +a -a");
 
-    fixture.planner = Planner::default();
+    fixture.planner = Planner::new(WINDOW);
     assert_eq!(fixture.run_after(0)[0].message, first_attempt.message, "the same ID and content");
 }
 
@@ -331,7 +334,7 @@ fn tentative_problem_must_last_and_a_new_reason_is_announced() {
     fixture.run_after(1);
     assert_eq!(fixture.accept_all(), ["r: +a"]);
 
-    fixture.planner = Planner::default();
+    fixture.planner = Planner::new(WINDOW);
     assert!(fixture.accept_all().is_empty(), "a new leader's patience resolves nothing");
 
     fixture.kill("a");

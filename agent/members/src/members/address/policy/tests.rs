@@ -1,5 +1,6 @@
 //! A node's decisions as its machine's addresses come and go.
 
+use agent_cluster::config::short_timers::Timer;
 use proptest::prelude::*;
 
 use super::Decision::{Stay, Wait};
@@ -33,7 +34,9 @@ impl Node {
         let current = host.0[0].ip;
         let choice = record(&host, current, pin);
 
-        let situation = Situation { choice, current, configured: None, host, sources: Vec::new() };
+        let fallback_delay = Timer::AddressFallback.real();
+        let situation =
+            Situation { choice, current, configured: None, host, sources: Vec::new(), fallback_delay };
         Node { situation, absence: Absence::default(), now_ms: 0 }
     }
 

@@ -23,6 +23,7 @@ mod namespace;
 pub mod outside;
 pub mod playground;
 pub mod scenario;
+pub mod short_timers;
 pub mod slowdown;
 pub mod small_image;
 pub mod soak;

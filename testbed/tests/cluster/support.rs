@@ -14,6 +14,7 @@ pub mod registry_client;
 pub mod run_directory;
 pub mod services;
 pub mod shell;
+pub mod short_timers;
 pub mod stop;
 pub mod volumes;
 pub mod waits;

@@ -5,14 +5,17 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::formation::Formation;
+use testbed::short_timers::{Divisor, Timer};
 use testbed::soak::{DiskSize, replace_disk};
 
 use crate::support::cases::{cases, run_in_order};
 use crate::support::faults::set_clock;
 use crate::support::images::{image_with, start_registry};
 use crate::support::shell::{expect_exit, expect_success, sh, try_sh, until_prints};
+use crate::support::short_timers::shorten_timers;
 use crate::support::world::{World, web_deployment};
 
+const DIVISOR: Divisor = Divisor::new(3);
 const EIGHT_DAYS: i64 = 8 * 86_400;
 /// A directory with the name of a blob, which cannot be deleted like one.
 const OBSTACLE: &str =
@@ -26,6 +29,7 @@ fn unused_images_are_removed_across_an_election() {
         set_clock(world, host, 0);
     }
 
+    shorten_timers(world, DIVISOR);
     world.start_agents(world.testbed.hosts()).unwrap();
     world.form_cluster();
 
@@ -177,11 +181,11 @@ fn other_images_are_removed_only_by_the_setting(world: &World) {
 }
 
 fn lasting_failure_to_delete_is_reported(world: &World) {
-    // It takes two collections, which are 30 seconds apart.
+    // It takes a failed collection, and another one at least 20 seconds later.
+    let timeout = Timer::ImageCollection.shortened(DIVISOR) * 2 + Duration::from_secs(60);
     let is_reported =
         || try_sh(world, 0, "skein events | grep ImageGCFailed").1.contains(OBSTACLE).then_some(());
-    testbed::clock::poll(Duration::from_secs(120), Duration::from_millis(500), is_reported)
-        .expect("an event");
+    testbed::clock::poll(timeout, Duration::from_millis(500), is_reported).expect("an event");
 
     expect_exit(world, 0, "skein doctor", 1, OBSTACLE);
 }

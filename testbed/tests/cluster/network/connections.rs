@@ -1,19 +1,31 @@
 //! Nodes connect to each other only on demand.
 
-use std::time::Duration;
-
 use serde_json::json;
 use testbed::KillMode;
+use testbed::formation::Formation;
+use testbed::short_timers::{Divisor, Timer};
 
 use crate::support::shell::metric;
+use crate::support::short_timers::shorten_timers;
 use crate::support::workloads::condition;
 use crate::support::world::{World, pod};
 
+const DIVISOR: Divisor = Divisor::new(2);
+
 #[test]
 fn idle_connections_close_and_streams_continue() {
-    let world = World::cluster(5, "connections");
+    let world = World::without_agents(5, "connections");
+    shorten_timers(&world, DIVISOR);
+    world.start_agents(world.testbed.hosts()).unwrap();
+    world.form_cluster();
+
     world.run(0, &["skein", "cluster", "voters", "3"]);
     world.until("three voters", || world.status(0).unwrap()["voters"].as_array().unwrap().len() == 3);
+
+    // A node that starts connects to all others. Only some of those connections are needed for long. They are counted
+    // now, because on a slow machine they close before the pod runs.
+    let total = |name| (0..5).map(|index| metric(&world, index, name)).sum::<usize>();
+    let open_before = total("skein_mesh_connections");
 
     let voters = world.status(0).unwrap()["voters"].as_array().unwrap().clone();
     let (voters, observers): (Vec<_>, Vec<_>) =
@@ -33,18 +45,17 @@ fn idle_connections_close_and_streams_continue() {
     let log = || std::fs::read_to_string(world.host(reader).srv_path().join("log")).unwrap_or_default();
     world.until("the log is followed", || log() == "first\n");
 
-    // A node that starts connects to all others. Only some of those connections are needed for long.
-    let total = |name| (0..5).map(|index| metric(&world, index, name)).sum::<usize>();
+    // An idle connection is released at the fifth check.
+    let silence = Timer::MeshIdleCheck.shortened(DIVISOR) * 6;
     let followed_at = testbed::clock::now();
-    let open_before = total("skein_mesh_connections");
     let opened_before = total("skein_mesh_connections_opened_total");
     world.until("connections close, and the log has been silent for longer than that takes", || {
-        followed_at.elapsed() > Duration::from_secs(28) && total("skein_mesh_connections") < open_before
+        followed_at.elapsed() > silence && total("skein_mesh_connections") < open_before
     });
 
     // Both ends count each connection.
     let handshakes = (total("skein_mesh_connections_opened_total") - opened_before) / 2;
-    assert!(handshakes < 30, "{handshakes} handshakes for more than 500 probes");
+    assert!(handshakes < 15, "{handshakes} handshakes for more than 250 probes");
 
     world.run(voter, &["skein", "exec", "quiet", "--", "sh", "-c", "echo >/go"]);
     world.until("the silent stream still works", || log() == "first\nsecond\n");

@@ -3,14 +3,18 @@
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use testbed::formation::Formation;
+use testbed::short_timers::{DIVISOR_LINK, Divisor, Timer};
 use testbed::{KillMode, TestbedConfig, clock};
 
 use crate::support::cases::{cases, run_in_order};
 use crate::support::services::{connects, start_server};
 use crate::support::shell::{expect_exit, sh, until_prints};
+use crate::support::short_timers::shorten_timers;
 use crate::support::world::World;
 
-const FALLBACK_DELAY: Duration = Duration::from_secs(600);
+/// The fallback then takes a minute. Events, which the test counts at its end, last for six.
+const DIVISOR: Divisor = Divisor::new(10);
 
 fn with_two_networks(hosts: usize, name: &str) -> World {
     let world =
@@ -216,11 +220,18 @@ fn abandoned_move_leaves_the_old_address(world: &World) {
 /// Three nodes lose their address, and have a second one in the same network, like Wi-Fi. host3 has a firewall there,
 /// and host4 has joined with `--address`.
 #[test]
-fn other_interface_is_used_after_ten_minutes_until_the_own_returns() {
-    let world = &World::unjoined(4, "fallback");
+fn other_interface_is_used_after_a_delay_until_the_own_returns() {
+    let world = &World::without_agents(4, "fallback");
+    shorten_timers(world, DIVISOR);
+    world.start_agents(world.testbed.hosts()).unwrap();
+
     expect_exit(world, 0, "skein init --interface eth0", 0, "This node uses 10.77.0.11 on eth0.");
     world.load_image(0);
     start_server(world, "web", "web", 0);
+
+    let warning = format!("up to {DIVISOR} times shorter, which is only for tests: remove {DIVISOR_LINK}");
+    assert!(world.agent_log(0).contains(&warning));
+    until_prints(world, "skein doctor | grep 'note  *timers'", &warning);
 
     for (index, flag) in [(1, ""), (2, ""), (3, "--address 10.77.0.14")] {
         sh(world, index, &join_line(world, &format!("10.77.0.11 --no-voter {flag}")));
@@ -239,9 +250,10 @@ fn other_interface_is_used_after_ten_minutes_until_the_own_returns() {
         world.host(index).remove_cluster_address().unwrap();
     }
 
+    let delay = Timer::AddressFallback.shortened(DIVISOR);
     let has_moved = || (listed(world, 1) == "10.77.0.22").then(|| started.elapsed());
-    let waited = clock::poll(FALLBACK_DELAY + Duration::from_secs(60), Duration::from_secs(2), has_moved);
-    assert!(waited >= Some(FALLBACK_DELAY), "moved after {waited:?}");
+    let waited = clock::poll(delay + Duration::from_secs(60), Duration::from_secs(2), has_moved);
+    assert!(waited >= Some(delay), "moved after {waited:?}");
     until_works_at(world, 1, "10.77.0.22");
     assert_moved(world, 1, "without an address for ten minutes");
     until_prints(world, "skein doctor", "until its own address 10.77.0.12 is back");

@@ -3,8 +3,9 @@
 use nix::sys::signal::Signal;
 use serde_json::json;
 use testbed::KillMode;
+use testbed::short_timers::DIVISOR_LINK;
 
-use crate::support::shell::sh;
+use crate::support::shell::{sh, try_sh};
 use crate::support::world::{World, pod};
 
 #[test]
@@ -37,6 +38,9 @@ fn faults_are_reported_with_a_fixing_command() {
     };
 
     sh(world, 0, "skein init");
+    let (_, report) = try_sh(world, 0, "skein doctor");
+    assert!(report.contains("kernel") && !report.contains(DIVISOR_LINK), "{report}");
+
     assert_eq!(faults("https://10.77.0.11:6443"), "");
     assert!(faults("localhost:7000").contains("127.0.0.1 does not respond on 6443/tcp or 7000/udp"));
 

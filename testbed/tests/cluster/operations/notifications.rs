@@ -9,17 +9,22 @@ use jiff::Timestamp;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::KillMode;
+use testbed::formation::Formation;
+use testbed::short_timers::{Divisor, Timer};
 
 use crate::support::cases::{cases, run_in_order};
-use crate::support::disks::{fill_store_disk, free_store_disk, with_small_disks, write_large_map};
+use crate::support::disks::{
+    STORE_DIRECTORY, fill_store_disk, free_store_disk, with_small_disks, write_large_map,
+};
 use crate::support::receiver::{Behavior, Receiver};
 use crate::support::shell::{expect_exit, expect_success, sh, try_sh};
+use crate::support::short_timers::shorten_timers;
 use crate::support::world::{World, web_deployment};
 
 /// Part of every URL and token.
 const SECRET: &str = "hunter2";
-/// A crash must last a minute, and a new leader restarts that timer.
-const CRASH_TIMEOUT: Duration = Duration::from_secs(180);
+/// For the test that waits for the alert of a crash loop.
+const DIVISOR: Divisor = Divisor::new(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 struct Fixture {
@@ -33,8 +38,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn new(name: &str) -> Fixture {
-        let world = with_small_disks(3, name);
+    fn new(world: World) -> Fixture {
         world.load_image(0);
 
         let json = Receiver::with_tls(&world, 9443);
@@ -84,9 +88,22 @@ impl Fixture {
     }
 }
 
+fn with_small_disks_and_short_timers(name: &str) -> World {
+    let world = World::without_agents(3, name);
+    shorten_timers(&world, DIVISOR);
+    for index in 0..3 {
+        world.run(index, &["mkdir", "-p", STORE_DIRECTORY]);
+        world.run(index, &["mount", "-t", "tmpfs", "-o", "size=64m,mode=700", "small", STORE_DIRECTORY]);
+    }
+
+    world.start_agents(world.testbed.hosts()).unwrap();
+    world.form_cluster();
+    world
+}
+
 #[test]
 fn leader_death_is_reported_despite_a_hanging_receiver() {
-    let fixture = &Fixture::new("notify");
+    let fixture = &Fixture::new(with_small_disks(3, "notify"));
 
     run_in_order(cases![
         test_message_shows_what_is_wrong(fixture),
@@ -98,7 +115,7 @@ fn leader_death_is_reported_despite_a_hanging_receiver() {
 
 #[test]
 fn problems_are_resolved_and_heartbeats_need_a_quorum() {
-    let fixture = &Fixture::new("resolve");
+    let fixture = &Fixture::new(with_small_disks_and_short_timers("resolve"));
 
     run_in_order(cases![
         unfit_node_is_reported_and_resolved(fixture),
@@ -253,7 +270,7 @@ fn unfit_node_is_reported_and_resolved(fixture: &Fixture) {
     fixture.until_told(json, &format!("resolved {alert}"));
 }
 
-/// Also starts the crash loop, whose alert takes a minute.
+/// Also starts the crash loop, whose alert is delayed.
 fn receivers_can_be_filtered_and_silenced(Fixture { world, text, .. }: &Fixture) {
     for (name, flags) in [("shop", "--namespaces shop --severity critical"), ("quiet", "")] {
         expect_success(world, 0, &format!("skein notifications add {name} {}/{name}/ {flags}", text.url));
@@ -275,8 +292,9 @@ fn crash_is_reported_without_its_log(fixture: &Fixture) {
     let has_crash =
         |path| text.requests(path).iter().any(|request| request.body.contains("deployment/shop/crash"));
 
-    let has_arrived =
-        testbed::clock::poll(CRASH_TIMEOUT, POLL_INTERVAL, || has_crash("/shop/").then_some(()));
+    // A crash must last for a window, and a new leader restarts that timer.
+    let timeout = Timer::AlertWindow.shortened(DIVISOR) * 2 + Duration::from_secs(60);
+    let has_arrived = testbed::clock::poll(timeout, POLL_INTERVAL, || has_crash("/shop/").then_some(()));
     assert!(has_arrived.is_some(), "{}", sh(world, 0, "skein notifications ls"));
     fixture.until_told(json, "firing WorkloadUnhealthy deployment/shop/crash ContainerFails");
 

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use testbed::short_timers::{Divisor, Timer};
 
 use crate::support::cases::{cases, run_in_order};
-use crate::support::disks::{
-    STORE_DIRECTORY, cluster_with_delayable_syncs, delay_syncs, free_store_disk, with_small_disks,
-};
+use crate::support::disks::{STORE_DIRECTORY, delay_syncs, free_store_disk, with_small_disks};
 use crate::support::gateway;
 use crate::support::ingress::{deploy_web, ingress, web_tls_spec, write_certificate};
 use crate::support::services::apply_service;
 use crate::support::shell::{expect_exit, sh, try_sh, until_prints};
+use crate::support::short_timers::shorten_timers;
 use crate::support::world::{World, pod};
 
 /// A CronJob must miss three runs.
@@ -164,10 +164,18 @@ fn hung_job_blocks_its_cron_job(world: &World) {
 
 #[test]
 fn hanging_disk_of_an_idle_node_is_reported_until_it_recovers() {
-    /// Longer than the pending syncs and the node's recovery time.
-    const IDLE_TIME: Duration = Duration::from_secs(100);
+    const DIVISOR: Divisor = Divisor::new(4);
+    /// Longer than the pending syncs. Each must exceed the threshold of a hang, which is never shortened.
+    const SYNC_TIME: Duration = Duration::from_secs(80);
 
-    let world = &cluster_with_delayable_syncs("hanging-disk");
+    let world = &World::without_agents(3, "hanging-disk");
+    shorten_timers(world, DIVISOR);
+    for index in 0..3 {
+        world.start_agent_under(index, &["delay-syncs", "/srv/sync-ms"]);
+        world.wait_for_unjoined_agent(index);
+    }
+
+    world.form_cluster();
     world.until("there is a leader", || world.leader(0).is_some());
     let leader = world.leader(0).unwrap();
     let victim = (leader + 1) % 3;
@@ -182,7 +190,8 @@ fn hanging_disk_of_an_idle_node_is_reported_until_it_recovers() {
     sh(world, leader, "skein create configmap written");
     world.until("the hang is reported", is_reported);
 
-    let withdrawal = testbed::clock::poll(IDLE_TIME, POLL_INTERVAL, || (!is_reported()).then_some(()));
+    let idle_time = SYNC_TIME + Timer::DiskRecovery.shortened(DIVISOR);
+    let withdrawal = testbed::clock::poll(idle_time, POLL_INTERVAL, || (!is_reported()).then_some(()));
     assert!(withdrawal.is_none(), "the report has ended although the disk still hangs");
 
     delay_syncs(world, victim, 0);

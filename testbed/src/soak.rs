@@ -2,6 +2,7 @@
 
 pub mod census;
 mod cluster;
+mod judgment;
 pub mod operations;
 mod plot;
 mod trend;
@@ -11,10 +12,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, io};
 
+use crate::short_timers::Divisor;
 use crate::{HostError, TestbedError, clock, images};
 use census::{Census, Resource};
 pub use cluster::{Cluster, DiskSize, replace_disk};
-use trend::{Sample, Verdict};
+use judgment::Run;
+use trend::Sample;
 
 const NODES: usize = 3;
 /// The most censuses of a run, whatever its duration.
@@ -22,12 +25,17 @@ const MAX_SAMPLES: u32 = 240;
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(240);
 /// A rare failure should not cost the hours of a run, so the run continues and fails at its end.
 const MAX_FAILED_ROUNDS: usize = 10;
+/// Events then last for two minutes, and the heap levels off within 7.5.
+const DIVISOR: Divisor = Divisor::new(30);
 
 #[derive(Debug, clap::Args)]
 pub struct SoakArgs {
-    /// Duration, such as 0.25. Memory and other resources with a retention period are checked only from 2 hours on.
-    #[arg(long = "hours", value_name = "HOURS", default_value = "2", value_parser = parse_hours)]
+    /// Duration, such as 0.25. Heap and disk usage are checked only from 2.5 hours on, or from 0.25 with --short-timers.
+    #[arg(long = "hours", value_name = "HOURS", default_value = "2.5", value_parser = parse_hours)]
     duration: Duration,
+    /// Shorten the agents' housekeeping timers, so that heap and disk usage level off within minutes.
+    #[arg(long)]
+    short_timers: bool,
     /// Operations per hour, if the machine is fast enough. What is retained for a period is flat only at a steady rate.
     #[arg(long, value_name = "COUNT", default_value = "26000", value_parser = clap::value_parser!(u32).range(1000..))]
     rate: u32,
@@ -76,7 +84,8 @@ struct Snapshot {
 
 pub fn run(args: &SoakArgs) -> Result<(), SoakError> {
     let directory = args.directory.clone().unwrap_or_else(|| images::cache().join("soak"));
-    let mut cluster = Cluster::start(NODES, &directory.join("cluster"))?;
+    let divisor = args.short_timers.then_some(DIVISOR);
+    let mut cluster = Cluster::start_with(NODES, &directory.join("cluster"), divisor)?;
     cluster.join_through_each_node()?;
 
     let plot_path = directory.join("resources.html");
@@ -121,7 +130,7 @@ pub fn run(args: &SoakArgs) -> Result<(), SoakError> {
         }
     }
 
-    check(&series(&snapshots), args.duration)?;
+    check(&series(&snapshots), Run { duration: args.duration, divisor })?;
     if failed_rounds > 0 {
         return Err(SoakError::FailedRounds(failed_rounds));
     }
@@ -149,37 +158,19 @@ fn series(snapshots: &[Snapshot]) -> Series {
     series
 }
 
-fn check(series: &Series, duration: Duration) -> Result<(), SoakError> {
-    let mut grown = Vec::new();
-    let mut skipped = Vec::new();
+fn check(series: &Series, run: Run) -> Result<(), SoakError> {
+    let judgment = judgment::of(series, run)?;
 
-    for (resource, samples_by_node) in series {
-        if resource.retention() > duration / 2 {
-            skipped.push(resource.to_string());
-            continue;
-        }
-
-        for (node, samples) in samples_by_node {
-            match trend::judge(resource, samples, duration) {
-                Verdict::Steady => {}
-                Verdict::TooFewSamples => return Err(SoakError::TooShort),
-                Verdict::Grew { from, to } => {
-                    grown.push(format!("{resource} on {node}, from {from} to {to}"))
-                }
-            }
-        }
+    for line in judgment.skip_lines(run) {
+        println!("{line}");
     }
-
-    if !skipped.is_empty() {
-        println!("SKIPPED: {}, because their retention exceeds half of the run", skipped.join(", "));
-    }
-    if !grown.is_empty() {
-        return Err(SoakError::Growth(grown));
+    if !judgment.grown.is_empty() {
+        return Err(SoakError::Growth(judgment.grown));
     }
 
     println!(
         "soak: none of {} resources grew during the second half of the run",
-        series.len() - skipped.len()
+        series.len() - judgment.skipped.len()
     );
     Ok(())
 }

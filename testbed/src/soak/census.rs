@@ -8,6 +8,11 @@ use super::SoakError;
 use crate::Host;
 
 const SCRIPT: &str = include_str!("census.sh");
+const DATA_DIRECTORY: &str = "/var/lib/skein";
+pub(super) const STORE_DIRECTORY: &str = "/var/lib/skein/store";
+/// The scope of the disk usage that no shortened timer bounds. Image data is protected for an hour, and the Raft log is
+/// cut by size.
+pub(super) const IMAGES_AND_STORE: &str = "image data and the store";
 
 /// What outlives the operation that made it, by the rules of docs/reference/retention.md, and the minutes after which
 /// a soak's rate of operations no longer makes it grow. Everything else must be gone once its objects are deleted.
@@ -21,8 +26,9 @@ const RETAINED: &[(Kind, &str, u64)] = &[
     (Kind::Files, "/var/lib/skein/layers", 60),
     (Kind::Files, "/var/lib/skein/pods/.deleted", 10),
     (Kind::Files, "/var/lib/skein/restic/cache", 15),
-    (Kind::Files, "/var/lib/skein/store", 60),
+    (Kind::Files, STORE_DIRECTORY, 60),
     (Kind::DiskBytes, "", 60),
+    (Kind::DiskBytes, IMAGES_AND_STORE, 60),
     (Kind::HeapBytes, "", 60),
 ];
 
@@ -70,7 +76,7 @@ const KINDS: [(Kind, &str); 15] = [
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Resource {
     pub kind: Kind,
-    /// A directory, a prefix of keys or a metric's name. Empty for the other kinds.
+    /// A directory, a prefix of keys or a metric's name. Empty for the other kinds, and for the total disk usage.
     pub scope: String,
 }
 
@@ -139,17 +145,23 @@ impl Census {
             match KINDS.iter().find(|(_, known)| *known == name) {
                 Some((Kind::Files, _)) => census.add(Kind::Files, &directory_of(item), 1),
                 Some((Kind::MetricSeries, _)) => census.add_series(item),
-                Some((Kind::DiskBytes, _)) => {
-                    if let Ok(bytes) = item.parse() {
-                        census.add(Kind::DiskBytes, "", bytes);
-                    }
-                }
+                Some((Kind::DiskBytes, _)) => census.add_disk_usage(item),
                 Some((kind, _)) => census.add(*kind, "", 1),
                 None => {}
             }
         }
 
         census
+    }
+
+    fn add_disk_usage(&mut self, line: &str) {
+        let Some((bytes, directory)) = line.split_once('\t') else { return };
+        let Ok(bytes) = bytes.parse::<u64>() else { return };
+
+        self.add(Kind::DiskBytes, "", bytes);
+        if directory != DATA_DIRECTORY {
+            self.add(Kind::DiskBytes, IMAGES_AND_STORE, bytes);
+        }
     }
 
     fn add_series(&mut self, line: &str) {
@@ -209,5 +221,15 @@ mod tests {
                 "1 metric series in skein_census_store_keys",
             ]
         );
+    }
+
+    #[test]
+    fn disk_usage_is_the_sum_of_its_parts() {
+        let census = Census::parse(
+            "disk bytes\t100\t/var/lib/skein/blobs\ndisk bytes\t20\t/var/lib/skein/store\ndisk bytes\t3\t/var/lib/skein\n",
+        );
+        let amount = |scope: &str| census.amount(&Resource { kind: Kind::DiskBytes, scope: scope.into() });
+
+        assert_eq!([amount(""), amount(IMAGES_AND_STORE)], [123, 120]);
     }
 }

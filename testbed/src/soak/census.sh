@@ -16,7 +16,9 @@ printf 'processes\t%s\n' /proc/[0-9]*
 list mounts </proc/mounts
 
 # The audit and access logs are rotated by size, which may take days.
-du --summarize --one-file-system --block-size 1 --exclude audit --exclude 'access.log*' /var/lib/skein | cut -f 1 | list 'disk bytes'
+# du counts each file once, so its last line is what the others leave.
+du --summarize --one-file-system --block-size 1 --exclude audit --exclude 'access.log*' \
+    /var/lib/skein/{blobs,layers,store} /var/lib/skein | list 'disk bytes'
 
 ip -o address | list addresses
 ip -o link | list interfaces

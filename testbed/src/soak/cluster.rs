@@ -14,6 +14,7 @@ use super::census::Census;
 use super::{SoakError, operations};
 use crate::formation::{Formation, init_command};
 use crate::http::Api;
+use crate::short_timers::{self, Divisor};
 use crate::{Host, KillMode, Testbed, TestbedConfig, clock, small_image};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -49,6 +50,15 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn start(nodes: usize, directory: &Path) -> Result<Cluster, SoakError> {
+        Cluster::start_with(nodes, directory, None)
+    }
+
+    /// With a divisor, all agents have shortened timers.
+    pub fn start_with(
+        nodes: usize,
+        directory: &Path,
+        divisor: Option<Divisor>,
+    ) -> Result<Cluster, SoakError> {
         let mut config = TestbedConfig::new("soak", nodes + 1, directory);
         config.env.push(("SKEIN_CENSUS".into(), "1".into()));
 
@@ -58,7 +68,15 @@ impl Cluster {
         for host in hosts {
             replace_disk(host, DISK)?;
             small_image::write(&host.srv_path().join("small.tar"))?;
+        }
 
+        if let Some(divisor) = divisor {
+            for host in cluster.testbed.hosts() {
+                short_timers::enable(host, divisor)?;
+            }
+        }
+
+        for host in hosts {
             // `false`: a restart would hide a leak, so a crash ends the run.
             host.start_agent_with(&AGENT_FLAGS, false)?;
             cluster.wait_for_agent(host)?;

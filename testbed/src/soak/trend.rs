@@ -1,13 +1,14 @@
-//! Decides whether a resource grew during the second half of a soak.
+//! Decides whether a resource grew after it should have levelled off.
 //!
-//! It compares the lowest amounts of the last two quarters. Work in flight and data between two collections raise the
-//! peaks, but only a leak raises the floor.
+//! It compares the lowest amounts in the two halves of that period. Work in flight and data between two collections
+//! raise the peaks, but only a leak raises the floor.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::census::{Kind, Resource};
 
-const MIN_SAMPLES_PER_QUARTER: usize = 3;
+const MIN_SAMPLES_PER_HALF: usize = 3;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Sample {
@@ -22,19 +23,31 @@ pub enum Verdict {
     TooFewSamples,
 }
 
-pub fn judge(resource: &Resource, samples: &[Sample], duration: Duration) -> Verdict {
-    let second_half = samples.iter().filter(|sample| sample.elapsed >= duration / 2);
-    let (third, fourth): (Vec<&Sample>, Vec<&Sample>) =
-        second_half.partition(|sample| sample.elapsed < duration * 3 / 4);
+pub fn judge(resource: &Resource, samples: &[Sample], period: &Range<Duration>) -> Verdict {
+    let middle = (period.start + period.end) / 2;
+    // The last round ends after the period.
+    let judged = samples.iter().filter(|sample| sample.elapsed >= period.start);
+    let (first, second): (Vec<&Sample>, Vec<&Sample>) = judged.partition(|sample| sample.elapsed < middle);
 
-    if third.len().min(fourth.len()) < MIN_SAMPLES_PER_QUARTER {
+    if first.len().min(second.len()) < MIN_SAMPLES_PER_HALF {
         return Verdict::TooFewSamples;
     }
 
-    let [from, to] =
-        [third, fourth].map(|quarter| quarter.iter().map(|sample| sample.amount).min().unwrap_or(0));
+    let [from, to] = [first, second].map(|half| half.iter().map(|sample| sample.amount).min().unwrap_or(0));
     let allowed = resource.limit().unwrap_or(from + tolerance(resource, from));
     if to > allowed { Verdict::Grew { from, to } } else { Verdict::Steady }
+}
+
+/// A total in which one part stays at its lowest amount of the period. Both were sampled at the same times.
+pub fn with_constant_part(total: &[Sample], part: &[Sample], period: &Range<Duration>) -> Vec<Sample> {
+    let judged = part.iter().filter(|sample| sample.elapsed >= period.start);
+    let lowest = judged.map(|sample| sample.amount).min().unwrap_or(0);
+
+    let replace = |(total, part): (&Sample, &Sample)| Sample {
+        elapsed: total.elapsed,
+        amount: total.amount.saturating_sub(part.amount) + lowest,
+    };
+    total.iter().zip(part).map(replace).collect()
 }
 
 fn tolerance(resource: &Resource, amount: u64) -> u64 {
@@ -56,7 +69,8 @@ mod tests {
         let sample = |second| Sample { elapsed: Duration::from_secs(second), amount: amount_at(second) };
         let samples: Vec<Sample> = (0..seconds).map(sample).collect();
 
-        judge(&Resource { kind: Kind::Mounts, scope: String::new() }, &samples, Duration::from_secs(seconds))
+        let duration = Duration::from_secs(seconds);
+        judge(&Resource { kind: Kind::Mounts, scope: String::new() }, &samples, &(duration / 2..duration))
     }
 
     #[test]

@@ -29,6 +29,13 @@ const BALLAST_NAMESPACE: &str = "kube-system";
 const BALLAST_BYTES: usize = 800_000;
 /// Enough for several segments of the log.
 const MAX_BALLAST_WRITES: usize = 40;
+/// Less than half a segment.
+const WRITES_PER_REFILL: usize = 4;
+/// If no write succeeds for this long, the cluster has no quorum.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Emulation slows down computing, but not the timers of an election. No other fault can be injected meanwhile.
+const MAX_STALL_TIMEOUT: Duration = Duration::from_secs(90);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long `heal` waits for the stores to accept the ballast's deletion.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -78,19 +85,31 @@ impl Nodes {
     }
 
     fn exhaust_store(&self, host: &Host) -> FillOutcome {
-        for round in 0..MAX_BALLAST_WRITES {
-            let is_full = self.retry_until_ok("a write", || {
+        let stall_timeout = self.scaled(STALL_TIMEOUT).min(MAX_STALL_TIMEOUT);
+        let mut attempts = 0;
+
+        for round in 1..=MAX_BALLAST_WRITES {
+            let is_full = clock::poll(stall_timeout, self.scaled(RETRY_INTERVAL), || {
                 if self.is_store_full(host) {
-                    return Ok(true);
+                    return Some(true);
                 }
-                self.write_ballast(round).map(|()| false)
+
+                // A write that timed out may have been applied, and its repetition would add nothing to the log.
+                attempts += 1;
+                self.write_ballast(attempts).ok().map(|()| false)
             });
 
             match is_full {
-                Ok(true) => return FillOutcome::Completely,
-                Ok(false) => {}
+                Some(true) => return FillOutcome::Completely,
+                Some(false) => {}
                 // There is no quorum.
-                Err(_) => break,
+                None => break,
+            }
+
+            // The node frees space by itself, which would give its store another segment. If this attempt fails
+            // because it is still doing so, a later one takes the rest.
+            if round.is_multiple_of(WRITES_PER_REFILL) {
+                let _ = self.take_free_space(host);
             }
         }
 
@@ -103,12 +122,12 @@ impl Nodes {
             .any(|member| member["name"] == host.name() && member["diskFull"] == true)
     }
 
-    fn write_ballast(&self, round: usize) -> Result<(), ClusterError> {
+    fn write_ballast(&self, attempt: usize) -> Result<(), ClusterError> {
         let ballast = json!({
             "apiVersion": "v1",
             "kind": "ConfigMap",
             "metadata": {"name": BALLAST_NAME, "namespace": BALLAST_NAMESPACE},
-            "data": {"round": round.to_string(), "padding": "x".repeat(BALLAST_BYTES)},
+            "data": {"attempt": attempt.to_string(), "padding": "x".repeat(BALLAST_BYTES)},
         });
         let writer = *self.serving_hosts().first().ok_or(ClusterError::NoAgent)?;
         let apply = ["skein", "apply", "--server-side", "-f", "-"];

@@ -16,6 +16,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use nix::sched::{CloneFlags, unshare};
 use serde::de::DeserializeOwned;
 
 use crate::cluster::{self, Applied, BUSYBOX, ClusterConfig, DriverKind, Fault, Machines, forward};
@@ -285,6 +286,9 @@ let down = self.hint("down");
     fn down(&self) -> io::Result<()> {
         let directory = self.path()?;
         if self.is_running()? {
+            // Within `shell outside`, this process would be killed with the others, before it has deleted the disks.
+            let _ = unshare(CloneFlags::CLONE_NEWNET);
+
             let pid: i32 = self.request(&Request::Down)?;
             let has_exited = || testbed::process_start(pid).is_none().then_some(());
             let timeout_error =

@@ -7,7 +7,7 @@ use testbed::clock;
 use testbed::soak::Cluster;
 use testbed::soak::census::{Census, Kind, Resource};
 
-use crate::support::world::World;
+use crate::support::run_directory::{self, KeptOnFailure};
 
 const NODES: usize = 2;
 /// In this many rounds, every node runs every operation.
@@ -57,7 +57,8 @@ fn amounts_after_batch(cluster: &mut Cluster) -> Amounts {
 
 #[test]
 fn repeated_operations_leave_nothing_behind() {
-    let mut cluster = Cluster::start(NODES, &World::config(NODES, "census").directory).unwrap();
+    let directory = KeptOnFailure(run_directory::create("census"));
+    let mut cluster = Cluster::start(NODES, &directory).unwrap();
     let mut history = vec![amounts_after_batch(&mut cluster)];
     let mut leaks = BTreeMap::new();
 

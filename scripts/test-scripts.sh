@@ -4,5 +4,6 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 scripts/setup/test.sh
+scripts/cache-test.sh
 .ci/test.sh
 testbed/vm/assertions-test.sh

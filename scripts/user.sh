@@ -20,7 +20,7 @@ caller_settings() {
     local pid=$PPID
     while [ "${pid:-0}" -gt 0 ] && [ -r "/proc/$pid/status" ]; do
         if [[ $(<"/proc/$pid/comm") = sudo* ]]; then
-            grep -zE '^(PATH|CARGO_HOME|RUSTUP_HOME|(https?|no)_proxy|(HTTPS?|NO)_PROXY)=' "/proc/$pid/environ" | tr '\0' '\n'
+            grep -zE '^(PATH|CARGO_HOME|RUSTUP_HOME|XDG_CACHE_HOME|(https?|no)_proxy|(HTTPS?|NO)_PROXY)=' "/proc/$pid/environ" | tr '\0' '\n'
             return
         fi
         pid=$(sed -n 's/^PPid:\s*//p' "/proc/$pid/status")
@@ -46,6 +46,7 @@ find_caller() {
     HOME=$(home_of 0)
     if [[ ${CARGO_HOME:-} = "$home"/* ]]; then unset CARGO_HOME; fi
     if [[ ${RUSTUP_HOME:-} = "$home"/* ]]; then unset RUSTUP_HOME; fi
+    if [[ ${XDG_CACHE_HOME:-} = "$home"/* ]]; then unset XDG_CACHE_HOME; fi
 }
 
 builds_as_caller() { [ ${#as_builder[@]} -gt 0 ]; }

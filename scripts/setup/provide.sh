@@ -5,6 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 . scripts/user.sh
+. scripts/cache.sh
 . scripts/setup/common.sh
 . scripts/setup/apt.sh
 . scripts/setup/toolchain.sh
@@ -37,6 +38,15 @@ provide_rabbitmq() {
         erlang-{base,asn1,crypto,eldap,inets,mnesia,os-mon,parsetools,public-key,runtime-tools,ssl,syntax-tools,tools,xmerl}
 }
 
+# Root builds the disks when they are first needed, and checks their versions itself.
+link_disks() {
+    local name
+    for name in vm workstation-disk selinux; do
+        cached $name "$(cat testbed/vm/{image,minimal}.sh)" >/dev/null
+    done
+}
+
+lock_cache tools
 mkdir -p "$tools/bin"
 rm -f .cache/env.new
 setting "export PATH=${tools@Q}/bin:\$PATH:\${CARGO_HOME:-\$HOME/.cargo}/bin"
@@ -52,9 +62,10 @@ for purpose in "$@"; do
     case $purpose in
         demo | soak | test | console | bench* | vm* | clients | parity*) provide_busybox ;;&
         test | vm | clients) provide_kubectl ;;&
+        vm*) link_disks ;;&
         check | lint) require_linters ;;&
         lint | console) console_tools ;;&
-        lint | parity* | programs) python_environment .cache/python testbed/parity/requirements.txt ;;&
+        lint | parity* | programs) python_environment python testbed/parity/requirements.txt ;;&
         bench-api | parity | programs) conda_forge apiserver "kubernetes-server=$APISERVER" "etcd=$APISERVER_ETCD" ;;&
         bench-compose | console | programs | vm-replicated) conda_forge compose "docker-compose=$COMPOSE" "docker-cli=$DOCKER_CLI" ;;&
         test)

@@ -3,7 +3,7 @@
 #
 # The caller sets `purposes`, `build` and `install`.
 
-PURPOSES=(demo soak test check lint console bench bench-api bench-compose bench-swarm bench-volumes bench-backups bench-net package amd64 arm64 vm
+PURPOSES=(demo soak test test-costs check lint console bench bench-api bench-compose bench-swarm bench-volumes bench-backups bench-net package amd64 arm64 vm
     vm-arm64 vm-replicated uml clients parity parity-docker programs clustered fuzz docs)
 OLDEST_NODE=18.18
 
@@ -166,6 +166,7 @@ needs_of() {
             needs_of_tests
             needs_of_kubectl
             ;;
+        test-costs) need_program perf linux-perf ;;
         check | fuzz) need_tool c++ build-essential ;; # libFuzzer
         lint)
             needs_of check

@@ -5,11 +5,11 @@
 # User Mode Linux has had several CPUs only since 6.19.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
+. scripts/cache.sh
 
 SUITE=trixie-backports
 KEYRING=/usr/share/keyrings/debian-archive-keyring.gpg
 CONFIG=$PWD/testbed/uml/kernel.config
-CACHE=$PWD/.cache/uml
 
 fail() {
     echo "uml: $*" >&2
@@ -47,15 +47,16 @@ build() {
     make -s -C "$work/linux" ARCH=um "-j$(nproc)" linux
 }
 
-version=$(cat "$0" "$CONFIG" | sha256sum)
-[ "$(cat "$CACHE/version" 2>/dev/null)" != "$version" ] || exit 0
+version=$(cat testbed/uml/kernel.sh "$CONFIG" | sha256sum)
+cache=$(cached uml "$version")
+[ "$(cat "$cache/version" 2>/dev/null)" != "$version" ] || exit 0
 
 echo "uml: building the kernel; this takes minutes, once"
-work=$CACHE/build
+work=$cache/build
 trap 'rm -rf "$work"' EXIT
 rm -rf "$work"
 
 fetch_source
 build
-install "$work/linux/linux" "$CACHE/linux"
-echo "$version" >"$CACHE/version"
+install "$work/linux/linux" "$cache/linux"
+echo "$version" >"$cache/version"

@@ -39,7 +39,7 @@ prepare_selinux() {
     fi
 
     echo "vm: installing SELinux and firewalld; this takes minutes, once"
-    rm -rf "$SELINUX_CACHE"
+    rm -rf "$SELINUX_CACHE"/{version,vm}
     mkdir -p "$SELINUX_SYSTEM"
     cp -p --sparse=always $base/{disk,kernel,initrd,key,key.pub,version} "$SELINUX_SYSTEM"
     echo security=selinux >"$SELINUX_SYSTEM/parameters"

@@ -5,6 +5,8 @@
 WORKSTATION_USER=user
 WORKSTATION_CACHE=$PWD/.cache/workstation
 WORKSTATION_SYSTEM=$WORKSTATION_CACHE/vm/debian-13
+# The disk with the packages, in the user's cache directory. Each run changes a copy of it.
+WORKSTATION_PREPARED=$PWD/.cache/workstation-disk/prepared
 
 # The checkout may belong to the user who called sudo.
 tracked_files() { git -c safe.directory="$PWD" ls-files "$@"; }
@@ -43,19 +45,20 @@ install_workstation_packages() {
 # Builds the disk with the packages, unless it is up to date.
 prepare_workstation() {
     local base=.cache/vm/debian-13
-    local disk=$WORKSTATION_CACHE/prepared
+    local disk=$WORKSTATION_PREPARED
     local version
 
     testbed/vm/image.sh $base debian-13
+    mkdir -p "$WORKSTATION_SYSTEM" "${disk%/*}"
+    cp -p $base/{kernel,initrd,key,key.pub,version} "$WORKSTATION_SYSTEM"
+
     version=$(tracked_files 'scripts/setup*' | xargs cat $base/key.pub "${BASH_SOURCE[0]}" | sha256sum)
     if [ "$(cat "$disk.version" 2>/dev/null)" = "$version" ]; then
         return
     fi
 
     echo "vm: installing the workstation's packages; this takes minutes, once"
-    rm -rf "$WORKSTATION_CACHE"
-    mkdir -p "$WORKSTATION_SYSTEM"
-    cp -p $base/{kernel,initrd,key,key.pub,version} "$WORKSTATION_SYSTEM"
+    rm -f "$disk.version"
     cp --sparse=always $base/disk "$disk"
     tracked_files | copy_to_disk "$disk"
 
@@ -79,7 +82,7 @@ workstation() {
 
     testbed down >/dev/null
     prepare_workstation
-    cp --sparse=always "$WORKSTATION_CACHE/prepared" "$disk"
+    cp --sparse=always "$WORKSTATION_PREPARED" "$disk"
     { tracked_files; printf '%s\n' "$@"; } | grep . | copy_to_disk "$disk"
     user=$WORKSTATION_USER with_disk "$disk" '
         binaries=$root$PWD/target/debug

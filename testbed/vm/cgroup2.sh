@@ -5,24 +5,6 @@
 # An emulated machine runs them about ten times slower.
 WORKSTATION_SLOWDOWN=$((10 * ${SKEIN_TEST_SLOWDOWN:-1}))
 
-# The cluster tests that depend most on cgroups, mounts and the kernel's version. Each is a part of a test's name.
-CLUSTER_TESTS=(
-    docker::files::process_settings_logs_and_copies
-    docker::lifecycle::states_survive_agent_kill_and_reboot
-    docker::stack_failover::stack_keeps_its_addresses
-    failover::fencing::fenced_pod_pauses_only_during_quorum_loss
-    failover::fencing::partitioned_pod_is_frozen_before_its_replacement
-    failover::node_reconnection::reconnected_node_stops_its_replaced_pods
-    failover::restarts::dead_node_is_replaced_and_cleans_up_on_return
-    failover::restarts::single_node_survives_agent_and_host_kills
-    operations::monitoring::usage_is_reported
-    operations::overload::large_workload_neither_delays
-    security::exhaustion::storage_and_process_limits_are_enforced
-    workloads::node_resources::finished_pod_releases_all_but_its_logs
-    workloads::node_resources::killed_shim_is_reported
-    workloads::pod_settings::pod_settings_and_job_retries
-)
-
 # Prints a line "PACKAGE/TARGET EXECUTABLE" for each integration test and program, with paths relative to the checkout.
 built_executables() {
     scripts/cargo.sh build --locked --quiet --workspace --all-targets --message-format json |
@@ -60,7 +42,7 @@ test_workstation() {
     local files=()
     local name
 
-    built_executables >"$work/executables"
+    [ $# = 0 ] || built_executables >"$work/executables"
     for name in "$@"; do
         files+=("$(executable "$name")")
     done
@@ -77,16 +59,27 @@ expect_no_cgroups() {
     expect "cgroup2: cgroups that the tests left" "$(on 1 'find /sys/fs/cgroup -ignore_readdir_race -path "*/skein*" -type d')" ""
 }
 
-check_cgroup2() {
-    local name
-
-    test_workstation testbed/cluster
+run_demo() {
     quietly 1 systemctl start docker
     workstation_step "the demo, as a user under sudo and beside Docker" \
         "runuser -u $WORKSTATION_USER -- sudo make demo ARGS=--once SKEIN_BIN=target/debug/skein SKEIN_TEST_SLOWDOWN=$WORKSTATION_SLOWDOWN"
     sed 's/^/     /' "$work/said"
+}
 
-    for name in "${CLUSTER_TESTS[@]}"; do
+check_demo() {
+    test_workstation
+    run_demo
+    expect_no_cgroups
+}
+
+check_cgroup2() {
+    local names name
+
+    test_workstation testbed/cluster
+    run_demo
+
+    mapfile -t names < <(sed '/^#/d' testbed/uml/cluster-tests.txt)
+    for name in "${names[@]}"; do
         run_tests testbed/cluster "$name"
     done
     expect_no_cgroups

@@ -9,9 +9,9 @@
 set -euo pipefail
 PATIENCE=${PATIENCE:-$((3 * ${SKEIN_TEST_SLOWDOWN:-1}))}
 cd "$(dirname "$0")/../.."
-# The first six, and nfs and all after it, have machines of their own. Each of the others goes on with what those before have left; host2 is a stranger afterwards.
+# The first seven, and nfs and all after it, have machines of their own. Each of the others goes on with what those before have left; host2 is a stranger afterwards.
 # A new check also belongs in one of the vm stages of .ci/stages.sh.
-checks=(upgrade upgrade-data upgrade-features upgrade-previous takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs encryption debian13 selinux arm64 minimal host volumes docker kubelet cgroup2 cgroup2-kernel)
+checks=(upgrade upgrade-data upgrade-features upgrade-rotation upgrade-previous takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs encrypt encryption debian13 selinux arm64 minimal host volumes docker kubelet demo cgroup2 cgroup2-kernel)
 for check in "$@"; do
     [[ " ${checks[*]} " = *" $check "* ]] || { echo "vm: there is no check '$check', only: ${checks[*]}" >&2; exit 2; }
 done
@@ -382,7 +382,7 @@ check_reset() {
 
 busybox_image amd64 "$work/busybox.tar"
 for check in "${checks[@]}"; do
-    if [[ $check =~ nfs|encryption|debian13|selinux|arm64|minimal|host|volumes|docker|kubelet|cgroup2 ]]; then
+    if [[ $check =~ nfs|encrypt|debian13|selinux|arm64|minimal|host|volumes|docker|kubelet|demo|cgroup2 ]]; then
         has_cluster=
     elif [[ $check =~ upgrade|takeover|removal ]]; then
         forget_all

@@ -10,6 +10,13 @@ check_encryption() {
     encryption_members
 }
 
+# The short form: only turning it on.
+check_encrypt() {
+    forget_all
+    encryption_cluster
+    encryption_on
+}
+
 STAYS='tolerations: [{operator: Exists}]'
 encryption_cluster() {
     local n join

@@ -1,13 +1,16 @@
-# The check of checks.sh that upgrades a cluster of 0.3.0 with a stack, a Gateway, a replicated volume and an unfinished key
-# rotation, and then uses that release's CLI and examples on it. It builds on upgrade.sh and upgrade-features.sh.
+# The checks of checks.sh that upgrade a cluster of 0.3.0 or 0.4.0 with a stack, a Gateway, a replicated volume and an unfinished key
+# rotation, and then use that release's CLI and examples on it. They build on upgrade.sh and upgrade-features.sh.
 # shellcheck shell=bash disable=SC2154,SC2016,SC2317
 
-PREVIOUS_RELEASE=d64dd23
+check_upgrade-rotation() { upgrade_during_rotation d64dd23 0.3.0; }
+check_upgrade-previous() { upgrade_during_rotation 7deed22 0.4.0; }
 
-check_upgrade-previous() {
+# upgrade_during_rotation COMMIT VERSION
+upgrade_during_rotation() {
+    local release_commit=$1 release_version=$2
     local before running
 
-    unpack_release $PREVIOUS_RELEASE
+    unpack_release "$release_commit"
     cluster install_release
     upgrade_workloads
     deploy_stack
@@ -44,7 +47,7 @@ check_upgrade-previous() {
 with_old_cli() (
     on() { testbed shell "host$1" bash -c "mkdir -p ~/release; ln -sf ~/old ~/release/skein; PATH=~/release:\$PATH; ${*:2}"; }
 
-    expect "$check: the old CLI" "$(on 1 skein --version </dev/null)" "skein 0.3.0"
+    expect "$check: the old CLI" "$(on 1 skein --version </dev/null)" "skein $release_version"
     "$@"
 )
 
@@ -127,11 +130,11 @@ finish_rotation() {
 run_old_examples() {
     local readme_commands
 
-    git archive $PREVIOUS_RELEASE examples | on 1 tar -x
+    git archive "$release_commit" examples | on 1 tar -x
     # No registry can be reached from here, and the example stack needs the port of `files`.
     quietly 1 'skein tag busybox:1 busybox:1.37 && skein rm -f files'
 
-    readme_commands=$(git show $PREVIOUS_RELEASE:README.md | sed -n '/^cd .*examples\/hello/,/^curl/p' | sed 's|/usr/share/skein/||')
+    readme_commands=$(git show "$release_commit:README.md" | sed -n '/^cd .*examples\/hello/,/^curl/p' | sed 's|/usr/share/skein/||')
     quietly 1 "set -e; $readme_commands"
     expect "$check: the README's example" "$(grep -o 'hello from hello' "$work/said")" "hello from hello"
     quietly 1 skein delete -f examples/hello/hello.yaml

@@ -67,7 +67,7 @@ SYSTEMD_SECTION = "systemd"
 # It starts with bare machines and the package of `make package`, and so runs alone too.
 REBOOTS_SECTION = "reboots"
 SEPARATE_SECTIONS = [[SYSTEMD_SECTION], [REBOOTS_SECTION]]
-# The cluster starts with the previous release for it.
+# The cluster starts with an earlier release for it.
 UPGRADE_SECTION = "upgrade"
 # Set for the process that runs in the testbed's network.
 INSIDE = "SKEIN_REPLICATED_INSIDE"
@@ -88,6 +88,9 @@ def parse_arguments() -> argparse.Namespace:
         "--kind", action="append", choices=faults.KINDS, metavar="KIND", help=f"only these faults: {', '.join(faults.KINDS)}"
     )
     parser.add_argument("--backups", type=int, default=20, metavar="COUNT", help="the number of backups (default: 20)")
+    parser.add_argument(
+        "--from", dest="release", choices=upgrade.COMMIT_OF_RELEASE, help=f"the release to upgrade (default: {upgrade.PREVIOUS_RELEASE})"
+    )
     # Three emulated machines on two cores pause often, and may be declared dead for that.
     parser.add_argument("--timeout-factor", type=int, default=3, metavar="FACTOR", help="of failure detection (default: 3)")
     parser.add_argument("--system", choices=SYSTEMS, default="minimal", help="of the machines (default: minimal)")
@@ -99,6 +102,9 @@ def parse_arguments() -> argparse.Namespace:
     arguments = parser.parse_args()
 
     arguments.upgrades = arguments.sections[:1] == [UPGRADE_SECTION]
+    if arguments.release and not arguments.upgrades:
+        parser.error(f"--from needs {UPGRADE_SECTION} as the first section")
+    arguments.release = arguments.release or upgrade.PREVIOUS_RELEASE
     if arguments.upgrades and arguments.reuse:
         parser.error(f"{UPGRADE_SECTION} needs a new cluster: omit --reuse")
     for section in arguments.sections[1:] if arguments.upgrades else arguments.sections:
@@ -167,7 +173,7 @@ def run_sections(machines: Machines, arguments: argparse.Namespace) -> None:
         "lifecycle": lifecycle.run,
         SYSTEMD_SECTION: systemd.run,
         REBOOTS_SECTION: reboots.run,
-        UPGRADE_SECTION: lambda machines: upgrade.run(machines, SKEIN),
+        UPGRADE_SECTION: lambda machines: upgrade.run(machines, SKEIN, arguments.release),
     }
     if arguments.reuse:
         reset(machines)
@@ -219,8 +225,9 @@ def run_outside(arguments: argparse.Namespace) -> int:
 
     first_binary = SKEIN
     if arguments.upgrades:
-        subprocess.run([CHECKOUT / "scripts/released.sh", upgrade.PREVIOUS_COMMIT], check=True)
-        first_binary = CHECKOUT / ".cache/released" / upgrade.PREVIOUS_COMMIT / "skein"
+        commit = upgrade.COMMIT_OF_RELEASE[arguments.release]
+        subprocess.run([CHECKOUT / "scripts/released.sh", commit], check=True)
+        first_binary = CHECKOUT / ".cache/released" / commit / "skein"
 
     is_kept = arguments.keep or arguments.reuse
     with contextlib.nullcontext() if is_kept else removed_afterwards(arguments.directory):

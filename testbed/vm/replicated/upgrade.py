@@ -1,4 +1,4 @@
-"""The section `upgrade`: a volume that the previous release has written survives the upgrade, and a failover."""
+"""The section `upgrade`: a volume that an earlier release has written survives the upgrade, and a failover."""
 
 from pathlib import Path
 
@@ -6,12 +6,14 @@ from machines import Machines, check, require, until
 from replicas import CORE, check_identical, third_node, until_healthy
 from writer import Writer
 
-PREVIOUS_COMMIT = "d64dd23"
-PREVIOUS_VERSION = "0.3.0"
+COMMIT_OF_RELEASE = {"0.3.0": "d64dd23", "0.4.0": "7deed22"}
+PREVIOUS_RELEASE = "0.4.0"
+# It cannot verify volumes, so nor can a cluster that has one of its nodes.
+RELEASE_WITHOUT_VERIFICATION = "0.3.0"
 INSTALL = "cd /usr/local/bin; cat >skein.new; chmod +x skein.new; mv skein.new skein; sync skein ."
 
 
-def run(machines: Machines, binary: Path) -> None:
+def run(machines: Machines, binary: Path, release: str) -> None:
     def container() -> str:
         return str(machines.get(f"{CORE}/pods/{writer.pod}")["status"]["containerStatuses"][0]["containerID"])
 
@@ -22,7 +24,7 @@ def run(machines: Machines, binary: Path) -> None:
         until_healthy(machines, writer.claim)
         writer.check_nothing_lost(node)
 
-    check(PREVIOUS_VERSION in machines.skein("--version"), f"the cluster does not run {PREVIOUS_VERSION}")
+    check(release in machines.skein("--version"), f"the cluster does not run {release}")
     writer = Writer(machines, 0, size_mib=32)
     before = until_healthy(machines, writer.claim)
     writer.check_nothing_lost(before.primary)
@@ -32,8 +34,11 @@ def run(machines: Machines, binary: Path) -> None:
     digest = machines.shell(before.primary, f"head -c 8M /dev/urandom >{payload}; sync -f {payload}; md5sum {payload}")
 
     upgrade(before.primary)
-    refusal = machines.shell(before.primary, f"! skein volume verify {writer.claim} 2>&1")
-    check("needs cluster version" in refusal, f"a verification with mixed versions printed: {refusal}")
+    if release == RELEASE_WITHOUT_VERIFICATION:
+        refusal = machines.shell(before.primary, f"! skein volume verify {writer.claim} 2>&1")
+        check("needs cluster version" in refusal, f"a verification with mixed versions printed: {refusal}")
+    else:
+        until("a verification with mixed versions", lambda: machines.skein(f"volume verify {writer.claim}"))
 
     upgrade(before.secondary)
     upgrade(third_node(machines, before))
@@ -42,7 +47,7 @@ def run(machines: Machines, binary: Path) -> None:
     options = f"cat /proc/fs/ext4/drbd{before.minor}/options"
     until("the remount", lambda: require("nobarrier" in machines.shell(before.primary, options), "it has barriers"))
     until("a verification", lambda: machines.skein(f"volume verify {writer.claim}"))
-    print(f"ok  the pod of a volume from {PREVIOUS_VERSION} keeps running during the upgrade")
+    print(f"ok  the pod of a volume from {release} keeps running during the upgrade")
 
     machines.cut_power(before.primary)
     writer.check_nothing_lost(before.secondary)

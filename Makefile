@@ -3,12 +3,14 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo check test test-cgroup2 lint fmt docs bench bench-store perf release package box sim sim-cluster sim-long sim-planted sim-speed chaos chaos-store clustered fuzz fuzz-guided leaks soak vm vm-replicated clients parity parity-docker console-test
+.PHONY: help demo check test test-cgroup2 test-costs stress lint rustdoc fmt docs bench bench-store perf release package box sim sim-cluster sim-long sim-planted sim-speed chaos chaos-store clustered fuzz fuzz-guided leaks soak vm vm-replicated clients parity parity-docker console-test
 
-# Handed to demo, chaos, bench, check and test: make demo ARGS=--once, make test ARGS='-E "package(api)"'
+# Handed to demo, chaos, bench, soak, check, test and stress: make demo ARGS=--once, make test ARGS='-E "package(api)"'
 ARGS ?=
 # Handed to test-cgroup2: 2/6 is the second of six parts.
 SHARD ?= 1/1
+# Handed to stress: how often each test runs.
+COUNT ?= $(if $(ARGS),10,1)
 # Handed to check.
 CRATE ?=
 # Handed to sim and sim-cluster. (SECONDS itself is bash's.)
@@ -40,6 +42,11 @@ BUILT := $${CARGO_TARGET_DIR:-target}
 # The set-up of targets that start clusters also checks, before anything is compiled, that this machine can run them.
 SETUP_CLUSTER := scripts/setup.sh --preflight "$${SKEIN_CACHE:-.cache}"
 SETUP_TESTS := scripts/setup.sh --preflight "$(BUILT)/tmp" test
+# With both SKEIN_BIN and TESTBED_BIN, BUILD_DEBUG and BUILD_DIST compile nothing.
+IS_PREBUILT = $(and $(SKEIN_BIN),$(TESTBED_BIN))
+BUILD_DEBUG = $(if $(IS_PREBUILT),,@scripts/build.sh --workspace --bins)
+BUILD_DIST = $(if $(IS_PREBUILT),,@ARCH= scripts/release.sh $(if $(SKEIN_BIN),,skein) $(if $(TESTBED_BIN),,testbed))
+DEBUG_TESTBED := $${TESTBED_BIN:-$(BUILT)/debug/testbed}
 PERF_TESTBED := SKEIN_BIN=$${SKEIN_BIN:-$(BUILT)/perf/skein} exec $(BUILT)/perf/testbed
 define BENCH_dist
 @scripts/release.sh skein testbed
@@ -51,15 +58,16 @@ define BENCH_perf
 endef
 BENCH = $(or $(BENCH_$(PROFILE)),$(error PROFILE must be dist or perf, not '$(PROFILE)'))
 define CHAOS_dist
-@ARCH= scripts/release.sh skein testbed
-@$(ENV); SKEIN_BIN=$${SKEIN_BIN:-$$PWD/target/dist/skein} exec target/dist/skein-testbed
+$(BUILD_DIST)
+@$(ENV); SKEIN_BIN=$${SKEIN_BIN:-$$PWD/target/dist/skein} exec $${TESTBED_BIN:-target/dist/skein-testbed}
 endef
 define CHAOS_perf
 @scripts/perf.sh
 @$(ENV); $(PERF_TESTBED)
 endef
 CHAOS = $(or $(CHAOS_$(PROFILE)),$(error PROFILE must be dist or perf, not '$(PROFILE)'))
-SIM = scripts/cargo-test.sh --profile $(SIM_PROFILE) -p raft-store --test sim -- --ignored --nocapture
+# The simulators and the fuzzer select the whole workspace, so that they share one build of their dependencies.
+SIM = scripts/cargo-test.sh --profile $(SIM_PROFILE) --workspace --test sim -- --ignored --nocapture
 SIM_PROFILE := sim
 
 ##@ Everyday
@@ -75,9 +83,13 @@ test: ## Run all tests (needs root; ARGS are passed to nextest)
 	@$(SETUP_TESTS)
 	@scripts/test.sh $(ARGS)
 
-lint: ## Check formatting, clippy, licenses, banned crates, advisories, rustdoc, TypeScript, Python and shell scripts
+lint: ## Check formatting, clippy, licenses, banned crates, advisories, TypeScript, Python and shell scripts
 	@scripts/setup.sh lint
 	@scripts/lint.sh
+
+stress: ## Look for races, with six clusters at a time (needs root; runs the default cluster tests once, or those that ARGS select COUNT=10 times)
+	@$(SETUP_TESTS)
+	@scripts/test.sh --profile stress --stress-count $(COUNT) $(or $(ARGS),-E 'package(testbed) & kind(test)')
 
 package: ## Build a .deb, an .rpm, a tarball, install.sh and checksums in target/dist (ARCH=arm64 cross-compiles into target/dist/arm64; SKEIN_BIN=FILE packages that binary)
 	@scripts/setup.sh package $(ARCH)
@@ -86,11 +98,19 @@ package: ## Build a .deb, an .rpm, a tarball, install.sh and checksums in target
 ##@ Other targets (`.ci/run help` lists the test stages)
 
 help: ## Show this list
-	@awk -F ':.*## ' '/^##@ / { print separator substr($$0, 5) ":"; separator = "\n" } /^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^##@ / { print separator substr($$0, 5) ":"; separator = "\n" } /^[a-z0-9-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 fmt: ## Format the source code
 	@scripts/setup.sh
 	@scripts/cargo.sh fmt --all
+
+rustdoc: ## Check that the documentation in the source builds without warnings
+	@scripts/setup.sh
+	@scripts/rustdoc.sh
+
+test-costs: ## Run the tests, and rank them by CPU time (needs root; ARGS are passed to nextest)
+	@$(SETUP_TESTS) test-costs
+	@scripts/test-costs.sh $(ARGS)
 
 docs: ## Build the manual into a searchable site: target/site/index.html
 	@scripts/setup.sh docs
@@ -110,7 +130,7 @@ sim: ## Run the deterministic Raft simulator: SEEDS=100 FROM=1000 SECONDS_EACH=6
 
 sim-cluster: ## Run the deterministic simulator of the whole cluster: SEEDS=100 FROM=1000 NODES=5 (SKEIN_SIM_LOG=1 prints every fault and write)
 	@scripts/setup.sh
-	@SKEIN_SIM_SEEDS=$(SEEDS) SKEIN_SIM_FROM=$(FROM) SKEIN_SIM_NODES=$(or $(NODES),5) scripts/cargo-test.sh --profile sim -p agent-cores --test simulator -- --ignored --nocapture as_many_seeds
+	@SKEIN_SIM_SEEDS=$(SEEDS) SKEIN_SIM_FROM=$(FROM) SKEIN_SIM_NODES=$(or $(NODES),5) scripts/cargo-test.sh --profile sim --workspace --test simulator -- --ignored --nocapture as_many_seeds
 
 sim-long: ## Run the simulator with new seeds until one fails or the time is up: HOURS=1
 	@scripts/setup.sh
@@ -136,14 +156,14 @@ chaos-store: ## Check the store's consistency while real agents are killed, paus
 
 clustered: ## Run Patroni, Redis Sentinel and etcd under a writer through a kill, a partition and a drain (needs root and Debian 12; ARGS: etcd redis-sentinel patroni)
 	@$(SETUP_CLUSTER) clustered package
-	$(if $(and $(SKEIN_BIN),$(TESTBED_BIN)),,@ARCH= scripts/release.sh $(if $(SKEIN_BIN),,skein) $(if $(TESTBED_BIN),,testbed))
+	$(BUILD_DIST)
 	@$(ENV); exec testbed/clustered/run.sh $(ARGS)
 
-soak: ## Repeat all kinds of operations on three nodes, plot their resources, and check that none grows: HOURS=2 (needs root; PROFILE=dist tests the release binary)
+soak: ## Repeat all kinds of operations on three nodes, plot their resources, and check that none grows: HOURS=2.5 (needs root; HOURS=0.3 ARGS=--short-timers is the short form; PROFILE=dist tests the release binary)
 	@$(SETUP_CLUSTER) soak
-	$(CHAOS) soak $(if $(HOURS),--hours $(HOURS))
+	$(CHAOS) soak $(if $(HOURS),--hours $(HOURS)) $(ARGS)
 
-ROOT_TESTS := binary(kernel) | test(/_needs_root$$/) | package(testbed) & kind(test) & not binary(fuzz)
+ROOT_TESTS := binary(kernel) | test(/_needs_root$$/) | package(testbed) & kind(test)
 test-cgroup2: ## Run the kernel and cluster tests on cgroup v2, in User Mode Linux: SHARD=1/1 (needs root and Debian on amd64; ARGS are passed to nextest, and select by name; SKEIN_BIN=FILE tests that binary)
 	@$(SETUP_TESTS) package uml
 	$(if $(SKEIN_BIN),,@ARCH= scripts/release.sh skein)
@@ -152,7 +172,7 @@ test-cgroup2: ## Run the kernel and cluster tests on cgroup v2, in User Mode Lin
 
 fuzz: ## Fuzz every decoder on two cores: SECONDS=60 (in total) TARGET=… SEED=…
 	@scripts/setup.sh
-	@SKEIN_FUZZ_SECONDS=$(SECONDS) SKEIN_FUZZ_TARGET=$(TARGET) SKEIN_FUZZ_SEED=$(SEED) scripts/cargo-test.sh --release -p fuzz --test fuzz -- --ignored --nocapture fuzz_for_the_configured_time
+	@SKEIN_FUZZ_SECONDS=$(SECONDS) SKEIN_FUZZ_TARGET=$(TARGET) SKEIN_FUZZ_SEED=$(SEED) scripts/cargo-test.sh --profile sim --workspace --test fuzz -- --ignored --nocapture fuzz_for_the_configured_time
 
 fuzz-guided: ## Fuzz the hand-written parsers with cargo-fuzz: SECONDS=60 (each) TARGET=…
 	@scripts/setup.sh fuzz
@@ -162,15 +182,15 @@ leaks: ## Create and delete pods, with and without an agent, and check for leake
 	@$(SETUP_TESTS)
 	@SKEIN_TEST_PODS=$(PODS) scripts/test.sh -E 'test(many_pods)' --success-output immediate
 
-vm: ## Test packaging, shutdown, power loss, other software on the host, and the demo and tests on cgroup v2, in QEMU VMs (needs root; ARGS: upgrade upgrade-data upgrade-features upgrade-previous takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs encryption debian13 selinux arm64 minimal host volumes docker kubelet cgroup2 cgroup2-kernel)
-	@$(SETUP_CLUSTER) vm package $(if $(filter docker cgroup2%,$(or $(ARGS),cgroup2)),test) $(if $(filter upgrade-features upgrade-previous,$(or $(ARGS),upgrade-features)),vm-replicated)
+vm: ## Test packaging, shutdown, power loss, other software on the host, and the demo and tests on cgroup v2, in QEMU VMs (needs root; ARGS: upgrade upgrade-data upgrade-features upgrade-rotation upgrade-previous takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs encrypt encryption debian13 selinux arm64 minimal host volumes docker kubelet demo cgroup2 cgroup2-kernel)
+	@$(SETUP_CLUSTER) vm package $(if $(filter docker demo cgroup2%,$(or $(ARGS),cgroup2)),test) $(if $(filter upgrade-features upgrade-rotation upgrade-previous,$(or $(ARGS),upgrade-features)),vm-replicated)
 	@ARCH= scripts/package.sh
-	$(if $(filter arm64,$(or $(ARGS),arm64)),@scripts/setup.sh vm-arm64 arm64 && ARCH=arm64 SKEIN_BIN= scripts/package.sh)
+	$(if $(filter arm64,$(or $(ARGS),arm64)),@scripts/setup.sh vm-arm64 arm64 && ARCH=arm64 SKEIN_BIN= TESTBED_BIN= scripts/package.sh)
 	@$(ENV); testbed/vm/checks.sh $(ARGS)
 
 vm-replicated: ## Test replicated volumes with DRBD and PostgreSQL in QEMU VMs (needs root; ARGS: sections such as faults or speed, or --help)
 	@$(SETUP_CLUSTER) vm-replicated package
-	$(if $(and $(SKEIN_BIN),$(TESTBED_BIN)),,@ARCH= scripts/release.sh $(if $(SKEIN_BIN),,skein) $(if $(TESTBED_BIN),,testbed))
+	$(BUILD_DIST)
 	@$(ENV); exec testbed/vm/replicated/run.py $(ARGS)
 
 box: ## Build the package and a libvirt box for `vagrant up` (needs root)
@@ -181,23 +201,23 @@ box: ## Build the package and a libvirt box for `vagrant up` (needs root)
 
 clients: ## Test kubectl, Python's kubernetes and kr8s, Rust's kube, and Docker's clients against a cluster (needs root and micromamba; ARGS: commands from its result table)
 	@$(SETUP_CLUSTER) clients
-	@scripts/build.sh --workspace --bins
-	@$(ENV); exec $(BUILT)/debug/testbed lend .cache/clients/python/bin/python -B testbed/clients $(ARGS)
+	$(BUILD_DEBUG)
+	@$(ENV); exec $(DEBUG_TESTBED) lend .cache/clients/python/bin/python -B testbed/clients $(ARGS)
 	$(if $(ARGS),,@scripts/setup.sh programs && $(MAKE) test ARGS="--profile long -E 'test(/^programs::docker::/)'")
 
 parity: ## Compare the API's responses with kube-apiserver's (needs root and micromamba; ARGS: TOPIC[/CASE]..., or --shell)
 	@$(SETUP_CLUSTER) parity
-	@scripts/build.sh --workspace --bins
-	@$(ENV); exec $(BUILT)/debug/testbed lend setpriv --pdeathsig KILL .cache/python/bin/python -B testbed/parity $(ARGS)
+	$(BUILD_DEBUG)
+	@$(ENV); exec $(DEBUG_TESTBED) lend setpriv --pdeathsig KILL .cache/python/bin/python -B testbed/parity $(ARGS)
 
 parity-docker: ## Compare the Engine API's responses with those of Debian 13's Docker daemon (needs root; ARGS: TOPIC[/CASE]...)
 	@$(SETUP_CLUSTER) parity-docker
-	@scripts/build.sh --workspace --bins
-	@$(ENV); PYTHONPATH=testbed/parity exec $(BUILT)/debug/testbed lend-engines setpriv --pdeathsig KILL .cache/python/bin/python -B -m engine $(ARGS)
+	$(BUILD_DEBUG)
+	@$(ENV); PYTHONPATH=testbed/parity exec $(DEBUG_TESTBED) lend-engines setpriv --pdeathsig KILL .cache/python/bin/python -B -m engine $(ARGS)
 
 console-test: ## Test the web console in Chromium against a cluster (needs root and micromamba; ARGS are passed to Playwright)
 	@$(SETUP_CLUSTER) console
-	@scripts/build.sh --workspace --bins
+	$(BUILD_DEBUG)
 	@exec scripts/console-test.sh $(ARGS)
 
 perf: ## Build optimized binaries with symbols and frame pointers, for profiling: target/perf/skein and testbed

@@ -6,9 +6,10 @@ cd "$(dirname "$0")/.."
 . scripts/env.sh
 PATH=$PWD/.cache/compose/bin:$PATH
 
-SKEIN_BINARIES=$(realpath "${CARGO_TARGET_DIR:-target}/debug")
-export SKEIN_BINARIES SKEIN_CLUSTER=$PWD/.cache/console/cluster
-testbed() { "$SKEIN_BINARIES/testbed" "$1" --directory "$SKEIN_CLUSTER" "${@:2}"; }
+SKEIN_BIN=$(realpath "${SKEIN_BIN:-${CARGO_TARGET_DIR:-target}/debug/skein}")
+TESTBED_BIN=$(realpath "${TESTBED_BIN:-${CARGO_TARGET_DIR:-target}/debug/testbed}")
+export SKEIN_BIN TESTBED_BIN SKEIN_CLUSTER=$PWD/.cache/console/cluster
+testbed() { "$TESTBED_BIN" "$1" --directory "$SKEIN_CLUSTER" "${@:2}"; }
 
 testbed down >/dev/null
 trap 'testbed down >/dev/null; return_to_builder "$checkout/cli/console"' EXIT

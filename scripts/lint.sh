@@ -51,8 +51,3 @@ fi
 
 step "clippy"
 cargo clippy --locked --workspace --all-targets --features fuzz/libfuzzer -- -D warnings
-
-step "rustdoc"
-# Its readers are those of the code: private modules are shown, and links may lead there.
-RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" \
-    cargo doc --locked --workspace --no-deps --quiet --document-private-items

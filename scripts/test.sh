@@ -56,11 +56,16 @@ missing_versions=()
 [[ -e /sys/fs/cgroup/freezer && -z $is_in_guest ]] || missing_versions+=(v1)
 [[ -e /sys/fs/cgroup/cgroup.controllers || -e /sys/fs/cgroup/unified/cgroup.controllers || -n $is_in_guest ]] || missing_versions+=(v2)
 
+# A filter may not select them at all. nextest counts them as skipped in either case.
 for version in "${missing_versions[@]}"; do
     skips+=(--skip "_needs_cgroup_$version")
-    # A filter may not select them at all. nextest counts them as skipped in either case.
-    [ $# -gt 0 ] || echo "SKIPPED: the tests named *_needs_cgroup_$version, because this machine has no cgroup $version"
+    [[ $# -gt 0 && -z $is_in_guest ]] || echo "SKIPPED: the tests named *_needs_cgroup_$version, because this kernel has no cgroup $version"
 done
+
+if [[ ! -e /proc/sys/abi/vsyscall32 || -n $is_in_guest ]]; then
+    skips+=(--skip _needs_i386)
+    [[ $# -gt 0 && -z $is_in_guest && $* != *"--profile stress"* ]] || echo "SKIPPED: the tests named *_needs_i386, because this kernel runs no i386 programs"
+fi
 [[ " $* " = *" -- "* ]] || skips=(-- "${skips[@]}")
 
 "${nextest[@]}" run "${options[@]}" "$@" "${skips[@]}"

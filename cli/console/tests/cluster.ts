@@ -3,10 +3,10 @@
 import { execFileSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
 
-const { SKEIN_BINARIES, SKEIN_CLUSTER } = process.env;
-if (!SKEIN_BINARIES || !SKEIN_CLUSTER) throw new Error("run these tests with 'make console-test'");
+const { SKEIN_BIN, TESTBED_BIN, SKEIN_CLUSTER } = process.env;
+if (!SKEIN_BIN || !TESTBED_BIN || !SKEIN_CLUSTER) throw new Error("run these tests with 'make console-test'");
 
-export const SKEIN = `${SKEIN_BINARIES}/skein`;
+export const SKEIN = SKEIN_BIN;
 /** Leads to any running agent. */
 export const SOCKET = `${SKEIN_CLUSTER}/skein.sock`;
 
@@ -38,5 +38,5 @@ export function kubeconfig(node: string, ...flags: string[]) {
 export const leader = () => (JSON.parse(skein("cluster status -o json")) as { leader: string }).leader;
 
 export function testbed(command: string, ...args: string[]) {
-  return run(`${SKEIN_BINARIES}/testbed`, [command, "--directory", String(SKEIN_CLUSTER), ...args]);
+  return run(String(TESTBED_BIN), [command, "--directory", String(SKEIN_CLUSTER), ...args]);
 }

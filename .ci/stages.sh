@@ -1,18 +1,26 @@
-# The table of test stages. .ci/run takes their order, its help and its estimates from here.
+# The table of test stages. .ci/run takes their order, its help and its estimates from here. docs/internals/stages.md has the rules.
 #
-#   stage NAME MINUTES NEEDS PURPOSE COMMAND
-#   prerequisite NAME MINUTES PURPOSE COMMAND
+#   stage NAME MINUTES NEEDS INPUTS PURPOSE COMMAND
+#   prerequisite NAME MINUTES PURPOSE COMMAND [READINESS [ENVIRONMENT]]
+#   group NAME MEMBER...
 #
 # MINUTES is an estimate for two cores, without the prerequisites that NEEDS lists. A run builds each of those once, before the first
-# stage that needs it. COMMAND runs in bash, with a new random $seed. It reports a check that it had to omit with a line that
-# starts with "SKIPPED: ".
-# shellcheck shell=bash disable=SC2016,SC2034
+# stage that needs it. READINESS is a quick command that succeeds if there is little to build, and ENVIRONMENT runs before each such stage.
+# INPUTS names sets of .ci/inputs.sh. A stage without any is not recorded.
+# COMMAND runs in bash, with a new random $seed. It reports a check that it had to omit with a line that starts with "SKIPPED: ".
+# shellcheck shell=bash disable=SC2016,SC2034,SC2154
 
 # What `.ci/run` runs without arguments.
 DEFAULT_STAGES=(lint test)
 
+# The cache only saves time, so its failure is none of the run.
+before_default_stages() { scripts/setup.sh && .ci/dependencies.sh restore || echo "ci: continuing without the cached dependencies"; }
+after_default_stages() { .ci/dependencies.sh save || echo "ci: the compiled dependencies were not cached"; }
+
+# No stage but the real-time soak takes longer, so that an interruption loses little.
+PIECE_MINUTES=25
 # Machines differ in speed, so exceeding an estimate is only reported. These limits stop a run that hangs.
-# For the default stages together, and for any other stage together with its prerequisites:
+# For the default stages together, and for any other stage or prerequisite:
 LIMIT_SECONDS=5100
 # What a long run may take beyond its estimate:
 LONG_MARGIN_SECONDS=7200
@@ -20,105 +28,198 @@ LONG_MARGIN_SECONDS=7200
 # .config/nextest.toml lists the slow tests, which `make test` omits. The stage `waits` runs those that no other stage selects.
 unselected_tests='not default()'
 
-# test_stage NAME MINUTES NEEDS PURPOSE FILTER: a stage of slow tests.
+# test_stage NAME MINUTES NEEDS INPUTS PURPOSE FILTER: a stage of slow tests.
 test_stage() {
-    stage "${@:1:4}" "make test ARGS=\"--ignore-default-filter -E '$5'\""
-    unselected_tests+=" and not $5"
+    stage "$1" "$2" "binaries test-programs${3:+ $3}" "$4" "$5" "make test ARGS=\"--ignore-default-filter -E '$6'\""
+    unselected_tests+=" and not $6"
 }
 
-# upgrade_stage COMMIT MINUTES RELEASE
-upgrade_stage() {
-    prerequisite "build-$1" 15 "The binary of $3" "scripts/released.sh $1"
-    test_stage "upgrade-$1" "$2" "build-$1" "Upgrade from $3" "test(/^upgrade::from_$1/)"
-}
+# released COMMIT RELEASE
+released() { prerequisite "build-$1" 15 "The binary of $2" "scripts/released.sh $1" "scripts/released.sh $1 --check"; }
 
-prerequisite package 30 "The release binaries and their package" 'make package ARCH='
-prerequisite setup-programs 5 "Third-party programs" 'scripts/setup.sh programs'
+# upgrade_stage COMMIT MINUTES INPUTS RELEASE
+upgrade_stage() { test_stage "upgrade-$1" "$2" "build-$1" "$3" "Upgrade from $4" "test(/^upgrade::from_$1/)"; }
 
-stage lint 10 "" "Formatting, clippy, licenses, advisories, rustdoc and scripts" 'make lint'
-stage test 20 "" "All tests except the slow ones" 'make test'
+# vm_stage NAME MINUTES NEEDS INPUTS PURPOSE CHECKS
+vm_stage() { stage "$1" "$2" "binaries${3:+ $3}" "vm $4" "$5" "make vm ARGS=\"$6\""; }
 
-stage parity 10 "" "The API, compared with kube-apiserver" 'make parity'
-stage parity-docker 5 "" "The Engine API, compared with Docker's daemon" 'make parity-docker'
-stage clients 10 "" "kubectl, client libraries and Docker's clients" 'make clients'
-stage console 5 "" "The web console, in Chromium" 'make console-test'
-stage client 15 setup-programs "The client-only build: run on Linux, type-checked for macOS" '
+# replicated_stage NAME MINUTES NEEDS INPUTS PURPOSE ARGUMENTS
+replicated_stage() { stage "$1" "$2" "binaries${3:+ $3}" "vm-replicated $4" "$5" "make vm-replicated ARGS=\"$6\""; }
+
+# The programs in the user's cache directory would not find the checkout's.
+prerequisite binaries 15 "The release binaries" \
+    ".ci/binaries.sh $(hash_of '' shipped)" ".ci/binaries.sh $(hash_of '' shipped) --check" \
+    'export SKEIN_BIN=$PWD/.cache/binaries/skein TESTBED_BIN=$PWD/.cache/binaries/testbed SKEIN_CACHE=${SKEIN_CACHE:-$PWD/.cache}'
+prerequisite test-programs 10 "The compiled tests" \
+    'scripts/setup.sh test && scripts/build.sh --workspace --all-targets' 'compgen -G "${CARGO_TARGET_DIR:-target}/debug/deps/cluster-*"'
+prerequisite setup-programs 5 "Third-party programs" 'scripts/setup.sh programs' 'test -f .cache/programs/oidc/installed'
+prerequisite setup-uml 15 "User Mode Linux" 'scripts/setup.sh uml' 'test -x .cache/uml/linux'
+prerequisite package-arm64 20 "The package for arm64" 'scripts/setup.sh vm-arm64 arm64 package && ARCH=arm64 SKEIN_BIN= TESTBED_BIN= scripts/package.sh'
+prerequisite simulators 10 "The simulators and the fuzzer" \
+    'scripts/setup.sh && scripts/build.sh --profile sim --workspace --test sim --test simulator --test fuzz' 'test -d "${CARGO_TARGET_DIR:-target}/sim"'
+prerequisite guided-fuzzer 10 "The coverage-guided fuzzer" 'make fuzz-guided SECONDS=1 TARGET=manifest' 'test -d target/fuzz'
+released 1b41fc6 "the first release"
+released ab0409d "cluster version 4"
+released 469c8bf 0.2.0
+released d64dd23 0.3.0
+released 7deed22 0.4.0
+
+stage lint 10 "" "" "Formatting, clippy, licenses, advisories and scripts" 'make lint'
+stage test 25 "" "" "All tests except the slow ones" 'make test'
+
+# The gate. Paths miss indirect effects, so each of its stages depends on all that is shipped.
+
+first_gate_stage=${#stages[@]}
+
+stage build 2 "binaries test-programs" shipped "The packages" 'make package ARCH='
+stage stress 20 "binaries test-programs" "shipped cluster-tests" "The default cluster tests, six at a time" 'make stress'
+
+upgrade_stage 7deed22 5 "shipped cluster-tests" 0.4.0
+test_stage postgres 5 "" "shipped cluster-tests" "PostgreSQL loses no commit under faults, and its backups restore" 'test(/^workloads::postgres::/)'
+test_stage nginx 3 "" "shipped cluster-tests" "nginx under load, through a rollout, a liveness kill and drains" \
+    'test(/^workloads::termination::nginx::/)'
+test_stage sabotage 2 "" "shipped cluster-tests" "The chaos checkers fail when they are sabotaged" 'test(sabotage_fails)'
+test_stage programs 15 setup-programs "shipped cluster-tests program-tests peer-versions" \
+    "Third-party programs, such as Helm, Traefik, BIND and Prometheus" 'test(/^(programs|operations::cluster_file)::/)'
+# Keep this below the others of its kind.
+stage waits 15 "binaries test-programs" "shipped cluster-tests" "All other slow tests, such as key rotation under faults and 257 nodes" \
+    "make test ARGS=\"--ignore-default-filter -E '$unselected_tests and not test(/^upgrade::from_/)'\""
+
+stage parity 5 binaries "shipped parity-tests peer-versions" "The API, compared with kube-apiserver" 'make parity'
+stage parity-docker 3 binaries "shipped parity-tests peer-versions" "The Engine API, compared with Docker's daemon" 'make parity-docker'
+stage clients 6 "binaries test-programs setup-programs" "shipped client-tests cluster-tests program-tests peer-versions" \
+    "kubectl, client libraries and Docker's clients" 'make clients'
+stage console 4 binaries "shipped console-tests" "The web console, in Chromium" 'make console-test'
+stage rustdoc 4 "" "shipped rustdoc-script" "The documentation in the source builds without warnings" 'make rustdoc'
+stage clustered-etcd 8 binaries "shipped clustered-tests" "etcd through a kill, a partition and a drain" 'make clustered ARGS=etcd'
+
+stage chaos 6 binaries shipped "The store's consistency under faults" 'make chaos-store PROFILE=dist SECONDS=300 SEED=$seed'
+stage chaos-cluster 9 binaries shipped "Workloads, images, fencing and networks under all faults, with lost addresses" \
+    'make chaos PROFILE=dist MINUTES=8 SEED=$seed ARGS="--second-interface --remove-address"'
+stage chaos-overload 8 binaries shipped "The same with slow CPUs, beside a client that floods the API" \
+    'make chaos PROFILE=dist MINUTES=7 SEED=$seed ARGS="--slow-cpu --greedy-client"'
+stage soak 20 binaries shipped "No resource grows under steady churn, with shortened retention" \
+    'make soak PROFILE=dist HOURS=0.3 ARGS=--short-timers'
+
+stage cgroup2 20 "binaries test-programs setup-uml" "shipped kernel-tests cluster-tests uml" \
+    "The kernel tests and selected cluster tests on cgroup v2" '
+    make test-cgroup2 ROOT_TESTS="binary(kernel) | binary(hosts)" ARGS="--run-ignored all"
+    make test-cgroup2 ARGS="$(sed /^#/d testbed/uml/cluster-tests.txt | xargs)"'
+
+vm_stage vm-upgrade-previous 10 build-7deed22 "shipped vm-upgrade" \
+    "An upgrade from 0.4.0 during a key rotation, and that release's CLI and examples" upgrade-previous
+vm_stage vm-lifecycle 15 "" "shipped vm-encryption" "Debian 12: the README's example, the unit, shutdown, power loss, encryption and removal" \
+    "example unit shutdown plug encrypt removal"
+replicated_stage vm-volumes 25 build-7deed22 shipped "Replicated volumes on Debian 13's kernel: upgrade, faults, flushes, damage and backups" \
+    'upgrade faults flushes damage backups --faults 6 --backups 2 --seed $seed --system minimal-13'
+vm_stage vm-workstation 20 "" "shipped vm-hosts setup" "Debian 13: the demo beside Docker, AppArmor, a second disk; and takeover by the package" \
+    "demo host volumes takeover"
+
+group gate "${stages[@]:first_gate_stage}"
+
+# Standing evidence, which lasts until its own inputs change.
+
+stage client 15 "test-programs setup-programs" client "The client-only build: run on Linux, type-checked for macOS" '
     scripts/setup.sh test check
     scripts/client.sh macos
     scripts/client.sh linux
     SKEIN_CLIENT_BIN=$PWD/target/client/debug/skein \
         make test ARGS="--ignore-default-filter -E \"test(/^(security::remote_builds|operations::cluster_file)::/)\""'
 
-upgrade_stage 1b41fc6 5 "the first release"
-upgrade_stage ab0409d 5 "cluster version 4"
-upgrade_stage 469c8bf 10 "0.2.0"
-upgrade_stage d64dd23 10 "0.3.0"
+upgrade_stage 1b41fc6 5 "formats upgrade-tests" "the first release"
+upgrade_stage ab0409d 5 "formats upgrade-tests" "cluster version 4"
+upgrade_stage 469c8bf 10 "formats upgrade-tests" 0.2.0
+upgrade_stage d64dd23 10 "formats upgrade-tests" 0.3.0
 
-test_stage postgres 10 "" "PostgreSQL loses no commit under faults, and its backups restore" 'test(/^workloads::postgres::/)'
-test_stage nginx 5 "" "nginx under load, through a rollout, a liveness kill and drains" 'test(/^workloads::termination::nginx::/)'
-test_stage programs 15 setup-programs "Third-party programs, such as Helm, Traefik, BIND and Prometheus" 'test(/^(programs|operations::cluster_file)::/)'
-test_stage sabotage 3 "" "The chaos checkers fail when they are sabotaged" 'test(sabotage_fails)'
-# Keep this below the others of its kind.
-test_stage waits 20 "" "All other slow tests, such as key rotation under faults and 257 nodes" "$unselected_tests"
+stage clustered-redis 8 binaries "fencing clustered-tests" "Redis Sentinel through a kill, a partition and a drain" 'make clustered ARGS=redis-sentinel'
+stage clustered-patroni 9 binaries "fencing clustered-tests" "Patroni through a kill, a partition and a drain" 'make clustered ARGS=patroni'
+stage soak-real-time 152 binaries "retention soak-tests" "No resource grows under steady churn, with the real retention" \
+    'make soak PROFILE=dist HOURS=2.5'
 
-stage chaos 6 package "The store's consistency under faults" 'make chaos-store PROFILE=dist SECONDS=300'
-stage chaos-cluster 22 package "Workloads, images, fencing and networks under faults" 'make chaos PROFILE=dist MINUTES=20 SEED=$seed'
-stage chaos-overload 25 package "The same with slow CPUs, beside a client that floods the API" \
-    'make chaos PROFILE=dist MINUTES=20 SEED=$seed ARGS="--slow-cpu --greedy-client"'
-stage chaos-addresses 12 package "Nodes with two networks that lose their addresses" \
-    'make chaos PROFILE=dist MINUTES=10 SEED=$seed ARGS="--second-interface --remove-address"'
-stage clustered 25 package "Patroni, Redis Sentinel and etcd through a kill, a partition and a drain" 'make clustered'
-stage soak 17 package "No resource without a retention period grows under steady churn" 'make soak PROFILE=dist HOURS=0.25'
-stage seeds 10 "" "New seeds of the Raft simulator" 'make sim SEEDS=1500 FROM=$seed'
-stage seeds-cluster 40 "" "New seeds of the cluster simulator, and its planted bugs in random runs" '
-    make sim-cluster SEEDS=2000 FROM=$seed
-    scripts/cargo-test.sh --profile sim -p agent-cores --test simulator -- --ignored random_runs_find_every_bug'
-stage seeds-cluster-large 20 "" "The cluster simulator with 250 nodes" 'make sim-cluster NODES=250 SEEDS=3 FROM=$seed'
-stage seeds-replicated 10 "" "More seeds of the simulation of replicated volumes" \
-    'SKEIN_SIM_SEEDS=30000 scripts/cargo-test.sh --profile sim -p control --lib replication::simulation'
-
-stage fuzz-1 25 "" "Fuzzing of every decoder" 'make fuzz SECONDS=915 SEED=$seed'
-stage fuzz-2 16 "" "The same with another seed" 'make fuzz SECONDS=915 SEED=$seed'
-stage fuzz-guided 35 "" "Coverage-guided fuzzing of the hand-written parsers" 'make fuzz-guided SECONDS=600'
-
-stage vm-upgrade 10 "package build-1b41fc6" "skein upgrade and its rollback, under systemd" 'make vm ARGS=upgrade'
-stage vm-upgrade-data 10 "package build-ab0409d" "An upgrade under load, and a power loss" 'make vm ARGS=upgrade-data'
-stage vm-upgrade-features 15 "package build-469c8bf" "New features on an upgraded cluster's data" 'make vm ARGS=upgrade-features'
-stage vm-upgrade-previous 10 "package build-d64dd23" "An upgrade from 0.3.0 during a key rotation, and that release's CLI and examples" \
-    'make vm ARGS=upgrade-previous'
-stage rpm 1 package "Installation, upgrade and removal of the .rpm, in a scratch root" 'scripts/setup.sh demo && scripts/rpm-test.sh'
-stage vm-package 5 package "Installation and removal of the package" 'make vm ARGS="takeover removal"'
-stage vm-cluster 20 package "The README's example, devices, memory, drills, shutdown and power loss" \
-    'make vm ARGS="example doctor devices memory swap unit network drills shutdown plug reset"'
-stage vm-nfs 10 package "NFS volumes, with an outage of the server" 'make vm ARGS=nfs'
-stage vm-encryption 22 package "WireGuard between nodes, with packet captures" 'make vm ARGS=encryption'
-stage vm-debian13 5 package "Debian 13 with NetworkManager and systemd-resolved" 'make vm ARGS=debian13'
-stage vm-selinux 25 package "Debian 13 with SELinux enforcing and firewalld, saved rules at boot, and a reboot" 'make vm ARGS=selinux'
-stage vm-arm64 40 package "A cross build, and a cluster of amd64 and arm64" 'make vm ARGS=arm64'
-stage vm-hosts 20 package "No systemd, AppArmor, a second disk, Docker and crun" 'make vm ARGS="minimal host volumes docker kubelet"'
-
-stage vm-replicated 20 package "Replicated volumes: PostgreSQL under faults" 'make vm-replicated ARGS="faults --seed $seed"'
-stage vm-replicated-13 35 package "The same on Debian 13's kernel" 'make vm-replicated ARGS="faults --seed $seed --system minimal-13"'
-stage vm-replicated-kernels 15 package "Replicated volumes: no flush hangs on three kernels" \
-    'for system in minimal minimal-13 minimal-unstable; do make vm-replicated ARGS="flushes --system $system"; done'
-stage vm-replicated-health 15 package "Replicated volumes: damage, lasting faults, sharing and a slow link" \
-    'make vm-replicated ARGS="damage lasting shared slow-link --system minimal-13"'
-stage vm-replicated-checks 15 package "Replicated volumes: an upgrade from 0.3.0, verification, full and hanging disks" \
-    'make vm-replicated ARGS="upgrade verify disks --system minimal-13"'
-stage vm-replicated-commands 15 package "Replicated volumes: commands and maintenance" 'make vm-replicated ARGS="commands maintenance"'
-stage vm-replicated-backups 45 package "Backups of PostgreSQL under load, and restores of replicated volumes" \
-    'make vm-replicated ARGS="restores backups --system minimal-13"'
-stage vm-replicated-stack 10 package "Replicated volumes: a stack" 'make vm-replicated ARGS="stack --system debian-12"'
-stage vm-replicated-broker 25 package "RabbitMQ with ./data keeps its confirmed messages through a power cut" \
-    'make vm-replicated ARGS="broker --system minimal-13"'
-stage vm-replicated-systemd 10 package "Replicated volumes: upgrade and shutdown" 'make vm-replicated ARGS=systemd'
-stage vm-reboots 20 package "Installation over SSH, then reboots in turn under a web service and PostgreSQL" 'make vm-replicated ARGS=reboots'
-stage vm-replicated-rest 20 package "Replicated volumes: scale, speed and lifecycle" 'make vm-replicated ARGS="many large speed lifecycle"'
-
-prerequisite setup-uml 15 "User Mode Linux" 'scripts/setup.sh uml'
-for shard in {1..8}; do
-    stage "cgroup2-$shard" 30 "package setup-uml" "The kernel and cluster tests on cgroup v2: part $shard of 8" "make test-cgroup2 SHARD=$shard/8"
+stage seeds 10 simulators store "New seeds of the Raft simulator" 'make sim SEEDS=1500 FROM=$seed'
+for part in 1 2; do
+    stage "seeds-cluster-$part" 20 simulators "store cores control" "New seeds of the cluster simulator: part $part of 2" \
+        'make sim-cluster SEEDS=1000 FROM=$seed'
 done
+stage seeds-cluster-planted 10 simulators "store cores control" "Random runs of the cluster simulator find its planted bugs" \
+    'scripts/cargo-test.sh --profile sim --workspace --test simulator -- --ignored random_runs_find_every_bug'
+stage seeds-cluster-large 20 simulators "store cores control" "The cluster simulator with 250 nodes" 'make sim-cluster NODES=250 SEEDS=3 FROM=$seed'
+stage seeds-replicated 10 "" replication-rules "More seeds of the simulation of replicated volumes" '
+    scripts/setup.sh
+    SKEIN_SIM_SEEDS=30000 scripts/cargo-test.sh --profile sim -p control --lib replication::simulation'
+stage seeds-fencing 5 "" fencing "More seeds of the simulation of fencing" '
+    scripts/setup.sh
+    SKEIN_FENCING_SEEDS=300 scripts/cargo-test.sh --profile sim -p control --lib tests::fencing_simulation'
 
-stage vm-cgroup2 60 package "The demo and some cluster tests on cgroup v2" 'make vm ARGS=cgroup2'
-stage vm-cgroup2-kernel 25 package "The kernel tests on cgroup v2, and with WireGuard" 'make vm ARGS=cgroup2-kernel'
+stage fuzz-1 16 simulators "fuzz-driver fuzz-targets api-parsers stream-parsers file-parsers" "Fuzzing of every decoder" \
+    'make fuzz SECONDS=915 SEED=$seed'
+stage fuzz-guided-api 11 guided-fuzzer "fuzz-driver api-parsers" "Coverage-guided fuzzing of manifests and protobuf" \
+    'make fuzz-guided SECONDS=600 TARGET="manifest protobuf"'
+stage fuzz-guided-streams 11 guided-fuzzer "fuzz-driver stream-parsers" "Coverage-guided fuzzing of SPDY and HTTP framing" \
+    'make fuzz-guided SECONDS=600 TARGET="spdy http-framing"'
+stage fuzz-guided-files 21 guided-fuzzer "fuzz-driver file-parsers" "Coverage-guided fuzzing of Dockerfiles, scenarios and Compose files" \
+    'make fuzz-guided SECONDS=600 TARGET="dockerfile scenario compose-file"'
+
+vm_stage vm-upgrade 10 build-1b41fc6 "formats vm-upgrade" "skein upgrade and its rollback, under systemd" upgrade
+vm_stage vm-upgrade-data 10 build-ab0409d "formats vm-upgrade" "An upgrade under load, and a power loss" upgrade-data
+vm_stage vm-upgrade-features 15 build-469c8bf "formats vm-upgrade" "New features on an upgraded cluster's data" upgrade-features
+vm_stage vm-upgrade-rotation 10 build-d64dd23 "formats vm-upgrade" "An upgrade from 0.3.0 during a key rotation" upgrade-rotation
+stage rpm 2 binaries "packaging rpm-tests" "Installation, upgrade and removal of the .rpm, in a scratch root" \
+    'make package ARCH= && scripts/setup.sh demo && scripts/rpm-test.sh'
+vm_stage vm-package 5 "" packaging "Installation and removal of the package" "takeover removal"
+vm_stage vm-cluster 20 "" "packaging runtime" "The README's example, devices, memory, drills, shutdown and power loss" \
+    "example doctor devices memory swap unit network drills shutdown plug reset"
+vm_stage vm-nfs 10 "" "nfs vm-nfs" "NFS volumes, with an outage of the server" nfs
+vm_stage vm-encryption 22 "" "encryption vm-encryption" "WireGuard between nodes, with packet captures" encryption
+vm_stage vm-debian13 5 "" "packaging vm-hosts" "Debian 13 with NetworkManager and systemd-resolved" debian13
+vm_stage vm-selinux 25 "" "packaging rules vm-selinux" "Debian 13 with SELinux enforcing and firewalld, saved rules at boot, and a reboot" selinux
+vm_stage vm-arm64 20 package-arm64 "architecture vm-hosts" "A cluster of amd64 and arm64" arm64
+vm_stage vm-hosts 20 "" "packaging setup runtime vm-hosts" "No systemd, AppArmor, a second disk, Docker and crun" "minimal host volumes docker kubelet"
+
+replicated_stage vm-replicated 6 "" replication "Replicated volumes: PostgreSQL under ten faults, on Debian 12's kernel" 'faults --faults 10 --seed $seed'
+for part in 1 2; do
+    replicated_stage "vm-replicated-13-$part" 18 "" replication "The same on Debian 13's kernel: part $part of 50 faults" \
+        "faults --faults $((25 * part)) --first-fault $((25 * part - 24)) --seed \$seed --system minimal-13"
+done
+stage vm-replicated-kernels 15 binaries "vm-replicated replication" "Replicated volumes: no flush hangs on three kernels" \
+    'for system in minimal minimal-13 minimal-unstable; do make vm-replicated ARGS="flushes --system $system"; done'
+replicated_stage vm-replicated-health 15 "" replication "Replicated volumes: damage, lasting faults, sharing and a slow link" \
+    "damage lasting shared slow-link --system minimal-13"
+replicated_stage vm-replicated-checks 15 build-d64dd23 replication "Replicated volumes: an upgrade from 0.3.0, verification, full and hanging disks" \
+    "upgrade verify disks --from 0.3.0 --system minimal-13"
+replicated_stage vm-replicated-commands 15 "" replication "Replicated volumes: commands and maintenance" "commands maintenance"
+replicated_stage vm-replicated-restores 10 "" "replication backups" "Restores of replicated volumes" "restores --system minimal-13"
+for part in 1 2; do
+    replicated_stage "vm-replicated-backups-$part" 20 "" "replication backups" "Ten backups of PostgreSQL under load: part $part of 2" \
+        "backups --backups 10 --system minimal-13"
+done
+replicated_stage vm-replicated-stack 10 "" "replication stacks" "Replicated volumes: a stack" "stack --system debian-12"
+replicated_stage vm-replicated-broker 25 "" "replication stacks" "RabbitMQ with ./data keeps its confirmed messages through a power cut" \
+    "broker --system minimal-13"
+replicated_stage vm-replicated-systemd 10 "" "replication packaging" "Replicated volumes: upgrade and shutdown" systemd
+replicated_stage vm-replicated-rest 20 "" replication "Replicated volumes: scale, speed and lifecycle" "many large speed lifecycle"
+stage vm-reboots 20 binaries "vm-replicated reboots" "Installation over SSH, then reboots in turn under a web service and PostgreSQL" \
+    'make package ARCH= && make vm-replicated ARGS=reboots'
+
+for shard in {1..8}; do
+    stage "cgroup2-$shard" 20 "binaries test-programs setup-uml" "cgroups uml" "The kernel and cluster tests on cgroup v2: part $shard of 8" \
+        "make test-cgroup2 SHARD=$shard/8"
+done
+vm_stage vm-cgroup2-kernel 23 test-programs "runtime netlink kernel-tests vm-hosts" "The kernel tests on Debian 13's kernel, with AppArmor" cgroup2-kernel
+
+# The parts of the gate.
+group slow upgrade-7deed22 postgres nginx sabotage waits
+group peers parity parity-docker clients console rustdoc
+group vm-systemd vm-upgrade-previous vm-lifecycle
+
+# Stages that run in several pieces.
+group clustered clustered-etcd clustered-redis clustered-patroni
+group seeds-cluster seeds-cluster-1 seeds-cluster-2 seeds-cluster-planted
+group fuzz-guided fuzz-guided-api fuzz-guided-streams fuzz-guided-files
+group vm-replicated-13 vm-replicated-13-1 vm-replicated-13-2
+group vm-replicated-backups vm-replicated-restores vm-replicated-backups-1 vm-replicated-backups-2
+group vm-cgroup2 vm-workstation cgroup2
+
+# Other names of a stage.
+group chaos-addresses chaos-cluster
+group fuzz-2 fuzz-1

@@ -7,6 +7,7 @@ mod fields;
 mod layers;
 mod lookups;
 mod manual;
+mod stages;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

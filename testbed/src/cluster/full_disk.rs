@@ -36,7 +36,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Emulation slows down computing, but not the timers of an election. No other fault can be injected meanwhile.
 const MAX_STALL_TIMEOUT: Duration = Duration::from_secs(90);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// How long `heal` waits for the stores to accept the ballast's deletion.
+/// How long to wait for the stores to accept the ballast's deletion.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -59,7 +59,10 @@ impl Nodes {
         }
 
         let outcome = self.exhaust_store(host);
-        self.delete_ballast(Duration::ZERO);
+
+        // A full leader yields, so the first attempt may fail. Without a quorum, all would.
+        let has_quorum = outcome == FillOutcome::Completely && !self.are_most_disks_full();
+        self.delete_ballast(if has_quorum { DELETE_TIMEOUT } else { Duration::ZERO });
 
         // The store gave back the unused end of its last segment.
         self.take_free_space(host)?;
@@ -114,6 +117,13 @@ impl Nodes {
         }
 
         FillOutcome::OnlyDisk
+    }
+
+    fn are_most_disks_full(&self) -> bool {
+        let hosts = self.serving_hosts();
+        let full_hosts = hosts.iter().filter(|host| self.with_record(host, |node| node.full_disk));
+
+        full_hosts.count() * 2 >= hosts.len()
     }
 
     fn is_store_full(&self, host: &Host) -> bool {

@@ -155,7 +155,7 @@ impl Cluster {
         self.wait_for_members(nodes)
     }
 
-    fn nodes(&self) -> &[Host] {
+    pub fn nodes(&self) -> &[Host] {
         let hosts = self.testbed.hosts();
         &hosts[..hosts.len() - 1]
     }

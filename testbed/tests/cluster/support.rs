@@ -3,6 +3,7 @@
 pub mod api_client;
 pub mod backup_steps;
 pub mod cases;
+pub mod cheap_key;
 pub mod disks;
 pub mod faults;
 pub mod gateway;

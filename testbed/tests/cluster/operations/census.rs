@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use testbed::clock;
 use testbed::soak::Cluster;
 use testbed::soak::census::{Census, Kind, Resource};
+use testbed::{Host, clock};
 
+use crate::support::cheap_key;
 use crate::support::run_directory::{self, KeptOnFailure};
 
 const NODES: usize = 2;
@@ -55,10 +56,22 @@ fn amounts_after_batch(cluster: &mut Cluster) -> Amounts {
     lowest
 }
 
+/// Where `maintain_backup` expects it.
+fn create_backup_repository(host: &Host) {
+    const REPOSITORY: &str = "/srv/backups";
+    const PASSWORD: &str = "soak-backup-password";
+
+    let init = host.command(["restic", "init", "--repo", REPOSITORY, "--no-cache"]);
+    init.stdin(PASSWORD).run_ok().unwrap();
+    cheap_key::install(host, REPOSITORY, PASSWORD);
+}
+
 #[test]
 fn repeated_operations_leave_nothing_behind() {
     let directory = KeptOnFailure(run_directory::create("census"));
     let mut cluster = Cluster::start(NODES, &directory).unwrap();
+    create_backup_repository(&cluster.nodes()[0]);
+
     let mut history = vec![amounts_after_batch(&mut cluster)];
     let mut leaks = BTreeMap::new();
 

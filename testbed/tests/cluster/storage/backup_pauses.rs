@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use testbed::SharedPage;
 
 use crate::support::backup_steps::{self, Step, copies, hold, until_clean, until_ended};
+use crate::support::cheap_key;
 use crate::support::shell::{expect_exit, expect_success, sh, try_sh};
 use crate::support::workloads::{last_beat, workload};
 use crate::support::world::World;
@@ -37,6 +38,7 @@ fn changing_volumes_are_named_until_they_are_copied_at_one_instant() {
     world.apply(0, &writer("host1"));
     world.until("the pod writes", || last_beat(&world, 0, "db") > 0.0);
     backup_steps::configure(&world, "");
+    cheap_key::install(world.host(0), "/srv/repository", "secret");
 
     let output = expect_exit(&world, 0, "skein backup create", 0, "skein.dev/backup-max-pause=10s");
     assert!(output.contains("default/a-db-0") && output.contains("default/b-db-0"), "{output}");

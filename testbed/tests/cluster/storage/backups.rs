@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use testbed::KillMode;
 
+use crate::support::cheap_key;
 use crate::support::faults::{destroy, until_member_state};
 use crate::support::shell::{expect_exit, expect_success, srv_file, try_sh};
 use crate::support::workloads::workload;
@@ -113,6 +114,8 @@ fn volume_restores_in_place_as_copy_and_after_loss() {
         &restic_warning,
     );
     expect_success(&world, spare, "mv /usr/bin/absent /usr/bin/restic");
+    cheap_key::install(world.host(0), "/srv/repository", "correct-horse");
+
     expect_exit(
         &world,
         0,
@@ -269,6 +272,7 @@ fn cluster_restores_from_a_scheduled_backup() {
         backup_status(&world, 1)["last"].is_object()
     });
     assert_eq!(backup_status(&world, 1)["last"]["result"], "complete", "{}", backup_status(&world, 1));
+    cheap_key::install(world.host(1), "/srv/repository", "correct-horse");
 
     // The agent of the volume's node dies: restic dies with it, and the next agent runs the hook that it owes.
     start_long_backup(&world, 1, 2);
@@ -339,6 +343,7 @@ fn incomplete_removal_is_an_error() {
     let world = &World::cluster(1, "backups-removal");
     expect_success(world, 0, "echo correct-horse >/srv/password");
     expect_success(world, 0, &format!("skein backup configure {REPOSITORY_FLAGS} --every off"));
+    cheap_key::install(world.host(0), "/srv/repository", "correct-horse");
     expect_success(world, 0, "skein backup create");
     let remove = format!("skein backup rm {}", backups(world, 0)[0]["id"].as_str().unwrap());
 

@@ -20,8 +20,8 @@ openssl rand 16 >nonce
 keys=$(openssl kdf -binary -keylen 64 -kdfopt "pass:$RESTIC_PASSWORD" -kdfopt "hexsalt:$(hex <salt)" -kdfopt n:2 -kdfopt r:1 -kdfopt p:1 SCRYPT | hex)
 openssl enc -aes-256-ctr -K "${keys:0:64}" -iv "$(hex <nonce)" <master >encrypted
 mask=$(openssl enc -aes-128-ecb -nopad -K "${keys:64:32}" <nonce | hex)
-openssl mac -binary -macopt "hexkey:${keys:96:32}$mask" POLY1305 <encrypted >mac
+openssl mac -binary -macopt "hexkey:${keys:96:32}$mask" POLY1305 <encrypted >tag
 
-printf '{"kdf": "scrypt", "N": 2, "r": 1, "p": 1, "salt": "%s", "data": "%s"}' "$(base64 -w0 salt)" "$(cat nonce encrypted mac | base64 -w0)" >key
+printf '{"kdf": "scrypt", "N": 2, "r": 1, "p": 1, "salt": "%s", "data": "%s"}' "$(base64 -w0 salt)" "$(cat nonce encrypted tag | base64 -w0)" >key
 rm -f "$repository"/keys/*
 cp key "$repository/keys/$(sha256sum <key | cut -d' ' -f1)"

@@ -214,7 +214,9 @@ impl World {
     }
 
     pub fn pod_phase(&self, index: usize, name: &str) -> String {
-        self.get(index, "pod", name)["status"]["phase"].as_str().unwrap_or("").into()
+        // Tests poll this, and a request costs a fraction of a process.
+        let pod = self.api(index).get(&format!("/api/v1/namespaces/default/pods/{name}")).unwrap_or_default();
+        pod["status"]["phase"].as_str().unwrap_or("").into()
     }
 
     fn pods_of_app(&self, index: usize, app: &str) -> Vec<Value> {

@@ -50,7 +50,7 @@ pub fn cron_job_runs_on_schedule_and_on_request(world: &World) {
     };
 
     let timeout = Duration::from_secs(90);
-    testbed::clock::poll(timeout, Duration::from_millis(200), || (jobs().len() == 2).then_some(()))
+    testbed::clock::poll(timeout, Duration::from_secs(1), || (jobs().len() == 2).then_some(()))
         .expect("a job when a minute begins");
 
     let status = || world.get(0, "cronjob", "tick")["status"].clone();

@@ -81,6 +81,8 @@ judge() {
     state=stale
     if [ ${#entry[@]} = 0 ]; then
         reason="never run"
+    elif [ -z "$commit" ]; then
+        reason="this is not a Git repository, so its inputs cannot be compared"
     elif [ "${entry[inputs]}" != "$(stage_hash "$1")" ]; then
         reason="its inputs have changed since it ${entry[result]/timeout/timed out} at ${entry[commit]}"
         if [ "${entry[result]}" = flaky ]; then reason="its inputs have changed since it failed"; fi
@@ -151,7 +153,7 @@ print_status() {
 
         printf '%s: %d of %d stages hold' $part "${holding[$part]:-0}" "${total[$part]}"
         # shellcheck disable=SC2086
-        if [ -n "${open[$part]:-}" ]; then printf '; these take about %d minutes:%s' "$(own_minutes ${open[$part]})" "${open[$part]}"; fi
+        if [ -n "${open[$part]:-}" ]; then printf '; the others take about %d minutes:%s' "$(own_minutes ${open[$part]})" "${open[$part]}"; fi
         echo
     done
 }

@@ -122,7 +122,7 @@ remaining_minutes() {
 
 # The ten slowest tests. awk reads to the end, because closing the pipe early would fail the script.
 print_slowest_tests() {
-    sed -n 's/^ *\(PASS\|FAIL\|SLOW\|TIMEOUT\) \[ *>\{0,1\} *\([0-9.]*\)s\] *([^)]*) *\(.*\)/\2 s  \3/p' "${logs[@]}" |
+    sed -n 's/^ *\(PASS\|FAIL\|SLOW\|TIMEOUT\) \[ *>\{0,1\} *\([0-9.]*\)s\][^(]*([^)]*) *\(.*\)/\2 s  \3/p' "${logs[@]}" |
         sort -rn | awk '!seen[$3 $4]++ && n++ < 10'
 }
 

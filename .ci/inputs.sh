@@ -12,6 +12,7 @@ inputs shipped Cargo.toml Cargo.lock rust-toolchain.toml agent cli crates netfab
     testbed/Cargo.toml testbed/src testbed/vm/{image,minimal}.sh scripts/{install,package,release,rpm,static-pie,target}.sh "${without_tests[@]}"
 
 # The tests themselves.
+inputs make-targets Makefile
 inputs cluster-tests testbed/tests testbed/released .config/nextest.toml scripts/test.sh
 inputs kernel-tests crates/images/tests crates/runtime/tests netfabric/tests
 inputs parity-tests testbed/parity ':!*.md'

@@ -116,6 +116,7 @@ vm_stage vm-workstation 20 "" "shipped vm-hosts setup" "Debian 13: the demo besi
     "demo host volumes takeover"
 
 group gate "${stages[@]:first_gate_stage}"
+add_inputs make-targets gate
 
 # Standing evidence, which lasts until its own inputs change.
 

@@ -37,6 +37,12 @@ group() {
     members_of[$1]=$(stages_of "${@:2}" | xargs)
 }
 
+# add_inputs INPUTS GROUP
+add_inputs() {
+    local name
+    for name in ${members_of[$2]}; do inputs_of[$name]+=" $1"; done
+}
+
 is_stage() { [ -n "$1" ] && [ -n "${inputs_of[$1]+defined}" ]; }
 is_group() { [ -n "$1" ] && [ -n "${members_of[$1]+defined}" ]; }
 

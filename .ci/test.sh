@@ -208,6 +208,7 @@ test_checkout_without_history_never_resumes() {
     exits_with 0 .ci/run long
     printed "not recorded, because this is not a Git repository"
     ran "a a"
+    status_is "^a +stale +this is not a Git repository"
 }
 
 test_failure_revokes_a_pass_and_a_repeat_does_not_restore_it() {
@@ -266,7 +267,7 @@ test_gate_runs_what_fits_and_continues_later() {
 
     exits_with 3 .ci/run gate 30
     ran b
-    printed "^a +does not fit: it takes about 35 minutes$"
+    printed "^a +does not fit: it takes about 20 minutes, and 15 to build what it needs$"
 
     touch .cache/built
     exits_with 0 .ci/run gate 30
@@ -376,6 +377,9 @@ test_invalid_arguments_run_nothing() {
         eval "exits_with 2 .ci/run $arguments"
     done
     ran ""
+
+    exits_with 2 .ci/run a
+    printed "use '.ci/run long a'"
 }
 
 # The estimates fail on a need that the table does not define. testbed/tidy checks the rest.

@@ -14,7 +14,7 @@ fail() {
     exit 1
 }
 
-if [[ ! ${1:-} =~ ^[[:alnum:]._-]+$ ]] || [[ $# != [13] && $#:${2:-} != 2:--check ]]; then
+if [[ ! ${1:-} =~ ^[[:alnum:]][[:alnum:]._-]*$ ]] || [[ $# != [13] && $#:${2:-} != 2:--check ]]; then
     echo "usage: scripts/released.sh COMMIT [FILE SHA256 | --check]" >&2
     exit 2
 fi
@@ -26,6 +26,12 @@ cd "$(dirname "$0")/.."
 if builds_as_caller; then
     if [ $# = 1 ]; then scripts/setup.sh; fi
     exec "${as_builder[@]}" scripts/released.sh "$@"
+fi
+
+# A binary that is there needs no history.
+if [ ! -x ".cache/released/$commit/skein" ] || [ $# = 3 ]; then
+    git cat-file -e "$commit^{commit}" 2>/dev/null ||
+        fail "this checkout has no commit $commit: name one of CHANGELOG.md, and use a clone with all its history (git fetch --unshallow)"
 fi
 
 . scripts/cache.sh
@@ -72,6 +78,5 @@ fi
 lock_cache "released-$commit"
 if [ $# = 1 ] && [ -x "$place/skein" ]; then exit 0; fi
 
-git cat-file -e "$commit^{commit}" 2>/dev/null || fail "this clone's history lacks $commit: fetch all of it (git fetch --unshallow), then run this again"
 if [ $# = 3 ]; then accept "$2" "$3"; else build; fi
 echo "released: .cache/released/$commit/skein"

@@ -11,6 +11,8 @@ use crate::support::workloads::condition;
 use crate::support::world::{World, pod};
 
 const SYNCS: &str = "skein_raft_disk_writes_total";
+/// Gossip repeats the news of 21 joins for about a minute. Optimized nodes join within ten seconds, so most of that follows.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The observers that feed no other node.
 fn leaves(world: &World) -> Vec<usize> {
@@ -32,7 +34,7 @@ fn until_quiet(world: &World, index: usize, max_packets: f64, max_wake_ups: f64)
         counters.nth(9).unwrap().parse::<f64>().unwrap()
     };
 
-    world.until("the node is quiet", || {
+    let quiet = clock::poll(SETTLE_TIMEOUT, Duration::ZERO, || {
         let syncs = metric(world, index, SYNCS);
         let started_at = clock::now();
         let packets = sent_packets();
@@ -44,8 +46,11 @@ fn until_quiet(world: &World, index: usize, max_packets: f64, max_wake_ups: f64)
         let [packets, wake_ups] = counts.map(|count| count / started_at.elapsed().as_secs_f64());
 
         println!("{packets:.1} packets and {wake_ups:.1} wake-ups per second");
-        packets <= max_packets && wake_ups <= max_wake_ups && metric(world, index, SYNCS) == syncs
+        let has_synced = metric(world, index, SYNCS) != syncs;
+        (packets <= max_packets && wake_ups <= max_wake_ups && !has_synced).then_some(())
     });
+
+    assert!(quiet.is_some(), "the node is not quiet within {SETTLE_TIMEOUT:?}");
 }
 
 /// Runs pods on the first host, one after another.

@@ -448,7 +448,10 @@ fn keeps_workloads(release: Release, upgrade: impl FnOnce(&World, &[Value])) {
     }
 
     // An upgrade neither opens nor closes a port on a further address. Before 0.2.0, only the primary one answered.
-    world.run(0, &["sh", "-c", "ip addr add 10.77.0.111/24 dev eth0 && skein net check"]);
+    world.run(0, &["ip", "addr", "add", "10.77.0.111/24", "dev", "eth0"]);
+    world.until("the rules follow the new address", || {
+        world.host(0).run(["skein", "net", "check"]).unwrap().success()
+    });
     assert!(serves(&world, 0));
 
     if release < THIRD_RELEASE {

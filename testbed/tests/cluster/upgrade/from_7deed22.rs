@@ -162,11 +162,15 @@ fn gateway_keeps_its_own_address() {
     let world = &cluster_of_release(FIFTH_RELEASE);
     gateways::create(world);
 
-    let is_published = |(status, address): (&Status, &str)| {
+    let is_published = |status: &Status, address: &str| {
         status.addresses[0]["value"] == address && status.conditions.contains("Programmed=True")
     };
     world.until("the addresses are published", || {
-        gateways::statuses(world).iter().zip([SHARED, SHARED, OWN]).all(is_published)
+        // The second one conflicts with the first.
+        let [first, second, third] = &gateways::statuses(world);
+        is_published(first, SHARED)
+            && second.conditions.contains("Programmed=False")
+            && is_published(third, OWN)
     });
     let statuses_before = gateways::statuses(world);
 

@@ -8,7 +8,6 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::support::disks::{STORE_DIRECTORY, crc32c, with_small_disks};
-use crate::support::waits::until_caught_up;
 use crate::support::world::{World, pod};
 
 fn log_files(world: &World, index: usize, prefix: &str) -> Vec<PathBuf> {
@@ -274,7 +273,10 @@ fn observer_recovers_from_a_corrupt_sole_voter() {
         write_map(&world, victim, &format!("m{n}"));
     }
 
-    until_caught_up(&world, observer);
+    world.until("the other has it", || {
+        let path = "/api/v1/namespaces/default/configmaps/m4?resourceVersion=0";
+        world.api(observer).get(path).is_ok()
+    });
     world.host(victim).stop_agent(Signal::SIGTERM).unwrap();
     corrupt_log(&world, victim);
     world.host(victim).start_agent_with(&[], false).unwrap();

@@ -7,7 +7,6 @@ use testbed::KillMode;
 use crate::support::disks::{STORE_DIRECTORY, fill_store_disk, free_store_disk, with_small_disks};
 use crate::support::faults::destroy;
 use crate::support::shell::expect_success;
-use crate::support::waits::until_caught_up;
 use crate::support::world::{World, pod, web_deployment};
 
 fn config_map(name: &str) -> serde_json::Value {
@@ -229,8 +228,10 @@ fn recover_and_reset_work_on_separate_disks() {
     world.apply(survivor, &config_map("before"));
 
     // A write that only the lost nodes have would be lost with them.
-    until_caught_up(&world, survivor);
-    until_caught_up(&world, observer);
+    let map = "/api/v1/namespaces/default/configmaps/before?resourceVersion=0";
+    world.until("the survivors have it", || {
+        [survivor, observer].iter().all(|index| world.api(*index).get(map).is_ok())
+    });
 
     for index in &lost {
         world.host(*index).kill(KillMode::Silent).unwrap();

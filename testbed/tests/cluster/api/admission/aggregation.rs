@@ -98,6 +98,7 @@ pub fn reports_a_lost_server(world: &World, host: usize) {
     let delete_and_catch_up = |path: &str| {
         world.api(host).delete(path).unwrap();
         until_caught_up(world, host);
+        assert_fails(world.api(host).get(path), "404");
     };
 
     world.api(host).get(THINGS).unwrap();

@@ -121,7 +121,15 @@ YAML
 }
 answers() { [ "$(testbed shell outside curl -s -m 1 "http://$(address "$1"):30080")" = here ]; }
 
-readme_example() { quietly 1 "set -e; $(sed -n '/^cd .*examples\/hello/,/^curl/p' README.md)"; }
+# Runs the README's lines as printed, as a user who may use sudo.
+readme_example() {
+    sed -n '/^cd .*examples\/hello/,/^curl/p' README.md >"$work/example.sh"
+    on 1 'install -m 0644 /dev/stdin /tmp/example.sh' <"$work/example.sh"
+
+    quietly 1 'id reader || useradd --create-home reader'
+    quietly 1 'echo "reader ALL=(ALL) NOPASSWD: ALL" >/etc/sudoers.d/reader'
+    quietly 1 'runuser --login reader --command "bash -e /tmp/example.sh"'
+}
 # No registry can be reached from here.
 check_example() {
     on 1 skein tag busybox:1 "$(sed -n 's/^FROM //p' examples/hello/Dockerfile)"

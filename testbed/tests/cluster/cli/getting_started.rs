@@ -1,4 +1,4 @@
-//! Runs the commands of docs/start/getting-started.md on three hosts and compares their output with the page.
+//! Runs the README's example on three hosts, and then the commands of docs/start/getting-started.md, whose output it compares with the page.
 //!
 //! In the page's `console` blocks, a line that starts with `hostN# ` is a command, and the lines after it are its output.
 //! A line `...` stands for omitted output.
@@ -8,6 +8,13 @@ use testbed::{KillMode, small_image};
 use crate::support::world::World;
 
 const PAGE: &str = include_str!("../../../../docs/start/getting-started.md");
+const README: &str = include_str!("../../../../README.md");
+
+/// The testbed's nodes have no package, so the test writes these into the directory in which it runs the commands.
+const EXAMPLE_FILES: [(&str, &str); 2] = [
+    ("Dockerfile", include_str!("../../../../examples/hello/Dockerfile")),
+    ("hello.yaml", include_str!("../../../../examples/hello/hello.yaml")),
+];
 
 /// Commands that change nothing. They are repeated until the cluster has converged on the documented output.
 const QUERIES: [&str; 4] = ["skein get ", "skein logs ", "skein run --rm --network ", "curl "];
@@ -18,7 +25,16 @@ struct Step {
     output: Vec<&'static str>,
 }
 
-fn steps() -> Vec<Step> {
+/// The commands that follow the README's `cd`. The test is root already; `testbed/vm/checks.sh` runs them with `sudo`.
+fn readme_steps() -> Vec<Step> {
+    let (_, example) = README.split_once("cd /usr/share/skein/examples/hello\n").unwrap();
+    let lines = example.lines().take_while(|line| *line != "```");
+    let commands = lines.map(|line| line.trim_start_matches("sudo ").to_owned());
+
+    commands.map(|command| Step { host: 0, command, output: Vec::new() }).collect()
+}
+
+fn guide_steps() -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     for block in PAGE.split("```console\n").skip(1) {
         let mut lines = block.lines().take_while(|line| *line != "```");
@@ -72,12 +88,11 @@ impl Step {
         })
     }
 
-    /// Runs the command and returns its output.
-    fn run(&self, world: &World, token: &str) -> String {
+    fn run(&self, world: &World) {
         let program = self.command.split(' ').next().unwrap();
-        assert!(["skein", "curl", "mkdir", "cat"].contains(&program), "unexpected command: {}", self.command);
+        assert!(["skein", "curl"].contains(&program), "unexpected command: {}", self.command);
 
-        let script = format!("cd /srv; exec 2>&1; {}", self.command.replace("TOKEN", token));
+        let script = format!("cd /srv; exec 2>&1; {}", self.command);
         let is_query = QUERIES.iter().any(|query| self.command.starts_with(query));
         let mut text = String::new();
         world.until(&self.command, || {
@@ -93,8 +108,6 @@ impl Step {
 
             passed
         });
-
-        text
     }
 }
 
@@ -106,13 +119,14 @@ pub fn load_busybox(world: &World) {
 
 #[test]
 fn guide_commands_print_what_it_shows() {
-    let world = World::unjoined(3, "guide");
-    let mut token = String::new();
-    let mut is_busybox_loaded = false;
-    for step in steps() {
-        if step.command == "poweroff -f" {
-            world.wait_for_voters(3);
+    let world = World::cluster(3, "guide");
+    load_busybox(&world);
+    for (name, text) in EXAMPLE_FILES {
+        world.host(0).command(["tee", &format!("/srv/{name}")]).stdin(text).run_ok().unwrap();
+    }
 
+    for step in readme_steps().into_iter().chain(guide_steps()) {
+        if step.command == "poweroff -f" {
             assert!(world.running_pod_nodes(0, "hello").contains(&world.host(step.host).name().to_owned()));
             world.host(step.host).kill(KillMode::Silent).unwrap();
             world.until("the pod of the dead node is replaced", || {
@@ -122,16 +136,7 @@ fn guide_commands_print_what_it_shows() {
             continue;
         }
 
-        if step.command.contains("busybox") && !is_busybox_loaded {
-            load_busybox(&world);
-            is_busybox_loaded = true;
-        }
-
-        let output = step.run(&world, &token);
-        if step.command == "skein init" {
-            token =
-                output.split_whitespace().skip_while(|word| *word != "--token").nth(1).unwrap().to_owned();
-        }
+        step.run(&world);
     }
 
     assert!(!world.host(2).is_up(), "the guide did not get as far as killing a node");

@@ -27,9 +27,9 @@ use crate::support::shell::srv_file;
 use crate::support::world::{World, pod, web_deployment};
 use crate::workloads::postgres::INSERT_LOOP;
 
-/// Copies an installed program to a node's /srv.
-fn copy_program(world: &World, name: &str, index: usize) {
-    let from = images::cache().join("programs").join(name);
+/// Copies an installed program to a node's /srv. Its path is relative to the cache.
+fn copy_program(world: &World, path: &str, index: usize) {
+    let from = images::cache().join(path);
     let to = world.host(index).srv_path();
     let copy_status = std::process::Command::new("cp").arg("-rL").args([from, to]).status();
     assert!(copy_status.unwrap().success(), "run 'scripts/setup.sh programs' first");
@@ -55,7 +55,12 @@ fn has_result(world: &World, query: &str) -> bool {
 }
 
 fn install(world: &World) {
-    for (name, index) in [("bin/traefik", 0), ("bin/prometheus", 0), ("patroni", 1), ("patroni", 2)] {
+    for (name, index) in [
+        ("programs/bin/traefik", 0),
+        ("programs/bin/prometheus", 0),
+        ("programs/patroni", 1),
+        ("programs/patroni", 2),
+    ] {
         copy_program(world, name, index);
     }
 
@@ -153,7 +158,7 @@ fn programs_with_tokens_survive_a_killed_node() {
 #[test]
 fn prometheus_scrapes_nodes_and_alerts() {
     let world = World::cluster(3, "alerts");
-    copy_program(&world, "bin/prometheus", 0);
+    copy_program(&world, "programs/bin/prometheus", 0);
 
     let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/monitoring");
     for name in ["prometheus.yml", "alerts.yml"] {

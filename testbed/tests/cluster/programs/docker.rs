@@ -15,7 +15,7 @@ mkdir -p /srv/shop; cd /srv/shop; exec 2>&1";
 
 fn cluster_with_docker(name: &str, programs: &[&str]) -> World {
     let world = World::cluster(2, name);
-    for program in ["../compose/bin/docker"].iter().chain(programs) {
+    for program in ["compose/bin/docker"].iter().chain(programs) {
         copy_program(&world, program, 0);
     }
     world
@@ -119,7 +119,7 @@ fn docker_cli_logs_in_pushes_and_pulls() {
 
 #[test]
 fn compose_project_survives_change_and_reboot() {
-    let world = &cluster_with_docker("compose", &["../compose/bin/docker-compose"]);
+    let world = &cluster_with_docker("compose", &["compose/bin/docker-compose"]);
     write(world, "compose.yaml", include_str!("compose.yaml"));
     write(world, "web/Dockerfile", "FROM small:1\nRUN echo built > /www/index.html\n");
     write(world, "password", "secret\n");
@@ -164,7 +164,7 @@ fn compose_project_survives_change_and_reboot() {
 #[test]
 fn builds_need_no_variable_or_name_the_remedy() {
     let world =
-        &cluster_with_docker("docker-buildx", &["../compose/bin/docker-compose", "bin/docker-buildx"]);
+        &cluster_with_docker("docker-buildx", &["compose/bin/docker-compose", "programs/bin/docker-buildx"]);
     write(world, "compose.yaml", include_str!("compose_builds.yaml"));
     write(world, "compose.override.yaml", "services: {text: {environment: {WORD: overridden}}}\n");
     write(world, "Dockerfile", "FROM small:1\nCMD echo from the file\n");
@@ -205,7 +205,7 @@ fn builds_work_through_the_plugin_and_others_reach_buildx() {
         member() { DOCKER_CONFIG=/srv/member setpriv --reuid 4710 --regid 4710 --groups 4711 "$@"; }"#;
 
     let world =
-        &cluster_with_docker("docker-plugin", &["../compose/bin/docker-compose", "bin/docker-buildx"]);
+        &cluster_with_docker("docker-plugin", &["compose/bin/docker-compose", "programs/bin/docker-buildx"]);
     write(world, "compose.yaml", include_str!("compose_buildkit.yaml"));
     write(world, "other.py", include_str!("../../../programs/other_daemon.py"));
     write(world, "token", "secret\n");
@@ -231,7 +231,7 @@ fn builds_work_through_the_plugin_and_others_reach_buildx() {
 
 #[test]
 fn act_runs_a_job_with_a_service() {
-    let world = &cluster_with_docker("docker-act", &["../act/bin/act"]);
+    let world = &cluster_with_docker("docker-act", &["act/bin/act"]);
     write(world, ".github/workflows/test.yaml", include_str!("workflow.yaml"));
     write(world, "Dockerfile", "FROM small:1\nRUN busybox --install -s /bin\nCMD httpd -f -h /www\n");
     run(world, "docker build -qt web:1 .");
@@ -243,7 +243,7 @@ fn act_runs_a_job_with_a_service() {
 
 #[test]
 fn python_sdk_and_testcontainers_work() {
-    let world = &cluster_with_docker("docker-python", &["docker-python"]);
+    let world = &cluster_with_docker("docker-python", &["programs/docker-python"]);
     write(world, "clients.py", include_str!("../../../programs/docker_clients.py"));
     write(world, "reaper/reap", include_str!("reaper.sh"));
     write(world, "reaper/Dockerfile", "FROM libc:1\nCOPY . /\nEXPOSE 8080\nCMD [\"sh\", \"/reap\"]\n");
@@ -263,7 +263,7 @@ fn python_sdk_and_testcontainers_work() {
 
 #[test]
 fn traefik_follows_containers_across_agent_restart() {
-    let world = &cluster_with_docker("docker-traefik", &["bin/traefik"]);
+    let world = &cluster_with_docker("docker-traefik", &["programs/bin/traefik"]);
     build_base(world);
 
     let mounts = "-v /var/run/docker.sock:/var/run/docker.sock:ro -v /srv/traefik:/traefik";

@@ -176,7 +176,7 @@ fn routes_respond_as_in_traefik() {
         world.apply(0, &object("HTTPRoute", &format!("r{index}"), spec));
     }
 
-    copy_program(world, "bin/traefik", 0);
+    copy_program(world, "programs/bin/traefik", 0);
     sh(world, 0, "skein kubeconfig > /srv/kubeconfig");
     let command = format!(
         "env KUBECONFIG=/srv/kubeconfig /srv/traefik --providers.kubernetesgateway --entrypoints.web.address=:{TRAEFIK_PORT} \
@@ -227,7 +227,7 @@ fn routes_respond_as_in_traefik() {
 
 /// Runs a program from the first node's /srv in a pod, behind a Service of its name.
 fn start_in_pod(world: &World, name: &str, arguments: &str) {
-    copy_program(world, &format!("../proxied/bin/{name}"), 0);
+    copy_program(world, &format!("proxied/bin/{name}"), 0);
     // It has the C library that the programs may need.
     load_python(world, 0);
 
@@ -256,7 +256,7 @@ fn grpc_client_reaches_only_the_routed_methods() {
         "etcd",
         "--data-dir /tmp/etcd --listen-client-urls http://0.0.0.0:8080 --advertise-client-urls http://etcd:80",
     );
-    copy_program(world, "../proxied/bin/etcdctl", 0);
+    copy_program(world, "proxied/bin/etcdctl", 0);
 
     let call = |service: &str, method: &str| json!({"method": {"service": format!("etcdserverpb.{service}"), "method": method}});
     let matches =

@@ -48,7 +48,7 @@ fn start_collector(world: &World, name: &str, directory: &str, pattern: &str) {
 #[test]
 fn rsyslog_ships_lines_through_rotation_and_restart() {
     let world = &World::cluster(1, "rsyslog");
-    copy_program(world, "rsyslog", 0);
+    copy_program(world, "programs/rsyslog", 0);
     std::fs::write(world.host(0).srv_path().join("rsyslog/etc/rsyslog.conf"), CONFIGURATION).unwrap();
     sh(world, 0, BUILD_IMAGE);
 

@@ -44,7 +44,7 @@ fn operators_follow_resources_across_failover() {
     let node = world.follower();
     let srv = world.host(node).srv_path();
 
-    for name in ["bin/traefik", "kopf", "../k9s/bin/k9s"] {
+    for name in ["programs/bin/traefik", "programs/kopf", "k9s/bin/k9s"] {
         copy_program(world, name, node);
     }
 

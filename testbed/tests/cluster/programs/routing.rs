@@ -53,7 +53,7 @@ impl Site {
         world.load_image(0);
 
         for host in 0..=ROUTER {
-            copy_program(world, "routing", host);
+            copy_program(world, "programs/routing", host);
             site.start_daemon(host);
         }
 

@@ -73,7 +73,7 @@ fn pod_waits_until_its_scheduler_is_installed(world: &World) {
     }
 
     for index in [1, 2] {
-        copy_program(world, "../apiserver/bin/kube-scheduler", index);
+        copy_program(world, "apiserver/bin/kube-scheduler", index);
     }
     world.write_kubeconfig();
     world.run(0, &["env", "KUBECONFIG=/srv/kubeconfig", "HOME=/tmp", "sh", "-ec", GRANTS]);

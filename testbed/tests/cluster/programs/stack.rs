@@ -13,7 +13,7 @@ const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/stack");
 #[test]
 fn example_stack_runs_and_matches_its_manifests() {
     let world = &World::cluster(2, "stack-example");
-    copy_program(world, "../compose/bin/docker-compose", 0);
+    copy_program(world, "compose/bin/docker-compose", 0);
 
     for name in ["compose.yaml", "token.txt"] {
         std::fs::copy(format!("{EXAMPLE}/{name}"), world.host(0).srv_path().join(name)).unwrap();
@@ -39,7 +39,7 @@ fn example_stack_runs_and_matches_its_manifests() {
 #[test]
 fn stack_features_survive_a_node_failure() {
     let world = &World::cluster(3, "stack-keys");
-    copy_program(world, "../compose/bin/docker-compose", 0);
+    copy_program(world, "compose/bin/docker-compose", 0);
     sh(world, 0, "mkdir /srv/keys");
     std::fs::write(world.host(0).srv_path().join("keys/compose.yaml"), include_str!("stack.yaml")).unwrap();
 

@@ -31,7 +31,7 @@ def forbid(spec, **_):
 #[test]
 fn kopf_admits_the_pods_of_clients_and_controllers() {
     let world = World::cluster(2, "kopf");
-    copy_program(&world, "kopf", 1);
+    copy_program(&world, "programs/kopf", 1);
 
     let srv = world.host(1).srv_path();
     std::fs::write(srv.join("handlers.py"), OPERATOR).unwrap();

@@ -52,7 +52,7 @@ fn until_identities_hold(world: &World) {
 #[test]
 fn replicas_keep_their_identities_and_rollbacks_restore_their_files() {
     let world = &World::cluster(3, "stack-replicas");
-    copy_program(world, "../compose/bin/docker-compose", 0);
+    copy_program(world, "compose/bin/docker-compose", 0);
     sh(world, 0, "mkdir -p /srv/id/pages; cd /srv/id; printf 'good ' > app.conf; printf page > pages/a");
     std::fs::write(world.host(0).srv_path().join("id/compose.yaml"), include_str!("replicas.yaml")).unwrap();
 

@@ -12,6 +12,7 @@ mod import;
 mod lifecycle;
 mod networks;
 mod plugin;
+mod readers;
 pub mod socket;
 mod streams;
 mod system;
@@ -94,6 +95,7 @@ fn removed_or_failure<T>(pruned: Pruned<T>) -> Outcome<Vec<T>> {
 #[derive(Default)]
 pub struct Sessions {
     terminals: terminals::Terminals,
+    readers: readers::Readers,
     execs: exec::Execs,
 }
 

@@ -19,6 +19,7 @@ use docker_compat::progress::{Status, cannot_run, is_current, status_of};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
+use super::readers::Progress;
 use super::{
     Call, Failure, NAMESPACE, Outcome, empty_response, images, invalid, json_ok, networks, not_running,
     removed_or_failure, runtime_ids, target,
@@ -282,7 +283,7 @@ pub(super) fn wait(call: &Call, pod: &Object) -> Outcome {
     clock::spawn(async move {
         let wait_for_end = async {
             while let Some(event) = events.next().await {
-                sessions.terminals.drain_before(&event).await;
+                sessions.readers.drain_before(&event, Progress::Queued).await;
 
                 if event.action == "die" {
                     exit_code = event

@@ -20,7 +20,7 @@ use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use runtime::ExecError;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::terminals::Terminal;
 use super::{
@@ -94,6 +94,8 @@ pub(super) struct Client {
     requested_streams: Streams,
     input: mpsc::Receiver<ExecFrame>,
     output: mpsc::Sender<Bytes>,
+    /// Completes when the client has closed an upgraded connection, and at once for any other.
+    disconnected: oneshot::Receiver<()>,
 }
 
 pub(super) fn upgrade(request: &mut Request<Incoming>) -> Option<OnUpgrade> {
@@ -110,13 +112,15 @@ pub(super) fn connect(upgrade: Option<OnUpgrade>, streams: Streams) -> (HttpResp
 
     let (client_input, input) = mpsc::channel(QUEUE_LENGTH);
     let (output, body) = http::chunks(QUEUE_LENGTH);
-    let client = Client { requested_streams: streams, input, output };
+    let (on_disconnect, disconnected) = oneshot::channel();
+    let client = Client { requested_streams: streams, input, output, disconnected };
     let Some(upgrade) = upgrade else { return (http::stream(content_type, body.boxed()), client) };
 
     clock::spawn(async move {
         if let Ok(connection) = upgrade.await {
             pump_connection(connection, client_input, body).await;
         }
+        drop(on_disconnect);
     });
 
     let mut response = http::text(101, content_type, Vec::new());
@@ -313,6 +317,11 @@ pub(super) async fn await_exit(mut session: Session) -> Option<i32> {
 }
 
 impl Client {
+    /// Ends the response. The result completes when the client has disconnected.
+    fn end(self) -> oneshot::Receiver<()> {
+        self.disconnected
+    }
+
     /// Reports a failure in the stream, because the response has begun.
     pub async fn fail(&self, why: String) {
         if let Some(bytes) = self.requested_streams.encode(ExecFrame::Failed(why), Framing::AsWritten) {
@@ -344,7 +353,7 @@ impl Client {
         on_disconnect: OnDisconnect,
     ) -> SessionEnd {
         let Session { input, mut output } = session;
-        let Client { requested_streams: streams, input: client_input, output: sink } = self;
+        let Client { requested_streams: streams, input: client_input, output: sink, .. } = self;
 
         let end = {
             let mut forwarding =
@@ -479,6 +488,7 @@ pub(super) async fn attach(call: &Call, pod: &Object, mut request: Request<Incom
     admit(call, pod, None, requested_streams(call, pod)).await?;
 
     let terminal = call.sessions.terminals.open(&containers::id(&pod.0));
+    let reader = call.sessions.readers.open(&containers::id(&pod.0));
     let attach_time = clock::wall();
     let (response, mut client) = connect(upgrade(&mut request), requested_streams(call, pod));
 
@@ -546,7 +556,7 @@ pub(super) async fn attach(call: &Call, pod: &Object, mut request: Request<Incom
             }
         }
 
-        drop(client);
+        clock::spawn(reader.finish(client.end()));
         drop(terminal);
 
         // A client that left before the start must not end the hold of one that came after it.

@@ -4,6 +4,7 @@ use docker_compat::filters::Filters;
 use hyper::header::HeaderValue;
 use serde_json::{Value, json};
 
+use super::readers::Progress;
 use super::{
     API_VERSION, Call, Failure, MINOR_VERSIONS, NAMESPACE, Outcome, containers, invalid, json_ok, unsupported,
 };
@@ -133,7 +134,7 @@ pub(super) fn events(call: &Call) -> Outcome {
     Ok(events::stream(call.server.events.read(selection), move |event| {
         let sessions = sessions.clone();
         async move {
-            sessions.terminals.drain_before(&event).await;
+            sessions.readers.drain_before(&event, Progress::Read).await;
             event
         }
     }))

@@ -31,6 +31,20 @@ pub fn age(time: Option<&str>, now: Timestamp) -> String {
     }
 }
 
+/// `starting`, `healthy` or `unhealthy`, if the container is running and has a health check or a readiness probe.
+pub fn health(pod: &Object, status: &Value) -> Option<String> {
+    if !status["state"]["running"].is_object() || is_lost(&pod.0) || lifecycle::is_paused(pod) {
+        return None;
+    }
+    if let Some(health) = lifecycle::health(pod) {
+        return Some(health.status);
+    }
+
+    let is_probed = pod.0["spec"]["containers"][0]["readinessProbe"].is_object();
+    let readiness = if status["ready"] == true { "healthy" } else { "unhealthy" };
+    is_probed.then(|| readiness.into())
+}
+
 /// Docker's name for a container's state, and its status text.
 pub fn state(pod: &Object, status: &Value, now: Timestamp) -> (&'static str, String) {
     let since = |time: &Value| age(time.as_str(), now);
@@ -44,17 +58,16 @@ pub fn state(pod: &Object, status: &Value, now: Timestamp) -> (&'static str, Str
 
     if state["running"].is_object() {
         let up = format!("Up {}", since(&state["running"]["startedAt"]));
-        let is_probed = pod.0["spec"]["containers"][0]["readinessProbe"].is_object();
-        let note = match lifecycle::health(pod) {
-            _ if lifecycle::is_paused(pod) => return ("paused", format!("{up} (Paused)")),
-            Some(health) if health.status == "starting" => "health: starting".into(),
-            Some(health) => health.status,
-            None if !is_probed => return ("running", up),
-            None if status["ready"] == true => "healthy".into(),
-            None => "unhealthy".into(),
-        };
+        if lifecycle::is_paused(pod) {
+            return ("paused", format!("{up} (Paused)"));
+        }
 
-        return ("running", format!("{up} ({note})"));
+        let text = match health(pod, status).as_deref() {
+            Some("starting") => format!("{up} (health: starting)"),
+            Some(health) => format!("{up} ({health})"),
+            None => up,
+        };
+        return ("running", text);
     }
 
     let reason = state["waiting"]["reason"].as_str().unwrap_or("Created");

@@ -9,7 +9,7 @@ use clap::Args;
 use docker_compat::filters::{Filters, has_label};
 use docker_compat::inspect::{command, image_key};
 use docker_compat::labels::of as labels;
-use docker_compat::state::{age, state};
+use docker_compat::state::{age, health, state};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -122,8 +122,8 @@ impl Ps {
             && self.format.as_deref().is_none_or(|format| format.starts_with("table"));
         let nodes = ports::NodeAddresses::fetch(client, if is_table { &pods } else { &[] }).await;
         let rows = pods.iter().flat_map(|pod| {
-            let rows = rows(pod, &image_configs, nodes.for_pod(pod), now, self.no_trunc).into_iter();
-            rows.filter(|row| filters.matches(|field, value| matches(pod, row, &filters, field, value)))
+            let rows = rows(pod, &image_configs, nodes.for_pod(pod), now, self.no_trunc);
+            filter_rows(pod, rows, &filters)
         });
 
         let mut rows: Vec<Value> = rows.collect();
@@ -163,7 +163,27 @@ impl Ps {
     }
 }
 
-fn matches(pod: &Value, row: &Value, filters: &Filters, field: &str, value: &str) -> bool {
+/// Takes the [`rows`] of a pod, which are in the order of its containers.
+fn filter_rows(pod: &Value, rows: Vec<Value>, filters: &Filters) -> Vec<Value> {
+    let specs = pod["spec"]["containers"].as_array().into_iter().flatten();
+    let mut matching = Vec::new();
+
+    for (row, spec) in rows.into_iter().zip(specs) {
+        let status = container_status(pod, spec);
+        if filters.matches(|field, value| matches(pod, status, &row, filters, field, value)) {
+            matching.push(row);
+        }
+    }
+
+    matching
+}
+
+fn container_status<'a>(pod: &'a Value, spec: &Value) -> &'a Value {
+    let mut statuses = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
+    statuses.find(|status| status["name"] == spec["name"]).unwrap_or(&Value::Null)
+}
+
+fn matches(pod: &Value, status: &Value, row: &Value, filters: &Filters, field: &str, value: &str) -> bool {
     let text = |field: &str| row[field].as_str().unwrap_or("");
     match field {
         "name" => filters.matches_container_name(text("Names")),
@@ -180,13 +200,7 @@ fn matches(pod: &Value, row: &Value, filters: &Filters, field: &str, value: &str
         "network" => {
             text("Networks").split(',').any(|name| name == value || (name, value) == ("default", "bridge"))
         }
-        "health" => {
-            match ["starting", "unhealthy", "healthy"].into_iter().find(|word| text("Status").contains(word))
-            {
-                Some(health) => health == value,
-                None => value == "none",
-            }
-        }
+        "health" => health(&Object(pod.clone()), status).as_deref().unwrap_or("none") == value,
         _ => text("Node") == value,
     }
 }
@@ -216,9 +230,7 @@ fn rows(
         sandbox::attached(&object).into_iter().map(|attachment| attachment.endpoint.network).collect();
     let row = |spec: &Value| {
         let name = spec["name"].as_str().unwrap_or("");
-        let statuses = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
-        let status = statuses.clone().find(|status| status["name"] == name).cloned().unwrap_or_default();
-        let (state, status_text) = state(&object, &status, now);
+        let (state, status_text) = state(&object, container_status(pod, spec), now);
 
         let image = image_configs.get(image_key(&object, spec)).unwrap_or(&Value::Null);
         let command = command(spec, image).concat().join(" ").replace(['\n', '\t'], " ");
@@ -277,5 +289,32 @@ mod tests {
             rows(&pod(ended), &BTreeMap::new(), &[], now, false)[0]["Status"],
             "Exited (137) About a minute ago"
         );
+    }
+
+    #[test]
+    fn health_filter_reads_the_state_and_not_its_text() {
+        let restarting =
+            json!({"name": "web", "state": {"waiting": {}}, "lastState": {"terminated": {"exitCode": 1}}});
+        let ready = json!({"name": "web", "state": {"running": {}}, "ready": true});
+        let unready = json!({"name": "web", "state": {"running": {}}, "ready": false});
+
+        for (status, expected) in [(restarting, "none"), (ready, "healthy"), (unready, "unhealthy")] {
+            let pod = json!({
+                "metadata": {"name": "web"},
+                "spec": {"containers": [{"name": "web", "readinessProbe": {}}]},
+                "status": {"containerStatuses": [status]},
+            });
+
+            for health in ["none", "starting", "healthy", "unhealthy"] {
+                let filters = Filters::parse(&[format!("health={health}")], &["health"]).unwrap();
+                let all = rows(&pod, &BTreeMap::new(), &[], Timestamp::UNIX_EPOCH, false);
+
+                assert_eq!(
+                    filter_rows(&pod, all, &filters).len(),
+                    usize::from(health == expected),
+                    "{health}: {pod}"
+                );
+            }
+        }
     }
 }

@@ -183,7 +183,7 @@ pub fn health(view: &View) -> Option<BackupHealth> {
         )),
         (Some(node), false) => Some(format!(
             "the backup repository was on {node}, which has been removed: copy its directory to a node, and run \
-             'skein backup configure' there"
+             'skein backup configure' with --repository and --node"
         )),
         (None, true) => Some(format!("backups fail, because {}", BackupError::Exposed)),
         (None, false) => None,

@@ -39,7 +39,7 @@ pub(super) async fn repository_warning(client: &Client, name: &str, departure: D
 
     let advice = match departure {
         Departure::Retired => {
-            "before you retire the machine, copy that directory to another node, and run 'skein backup configure' there"
+            "before you retire the machine, copy that directory to another node, and run 'skein backup configure' with --repository and --node"
         }
         Departure::Stolen => {
             "the backups are with the thief. Run 'skein backup configure --repository' with a new repository and a new password"
@@ -105,7 +105,7 @@ pub enum Backup {
     Configure {
         #[command(flatten)]
         repository: Repository,
-        /// The node that has the repository's directory [default: this node].
+        /// The node that has the repository's directory [default at first: this node].
         #[arg(long, requires = "location")]
         node: Option<String>,
         /// Interval between backups, such as 30m, 6h or 1d, or "off" [default at first: 1d].

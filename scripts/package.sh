@@ -41,7 +41,7 @@ cargo deb -p cli --locked --target "$target" --no-build --no-strip --fast --deb-
 scripts/rpm.sh "$dist/$name.deb" "$dist/$name.rpm"
 
 tar -czf "$dist/$name.tar.gz" --owner=0 --group=0 --sort=name --mtime="@$SOURCE_DATE_EPOCH" --transform "s|^|$name/|" \
-    LICENSE README.md README.ja.md CHANGELOG.md ARCHITECTURE.md CONTRIBUTING.md docs examples -C "$PWD/$stage" skein skein-testbed -C "$PWD/packaging" skein.service -C "$PWD/scripts" install.sh
+    LICENSE README.md README.ja.md CHANGELOG.md ARCHITECTURE.md CONTRIBUTING.md SECURITY.md docs examples -C "$PWD/$stage" skein skein-testbed -C "$PWD/packaging" skein.service -C "$PWD/scripts" install.sh
 cp scripts/install.sh $dist/
 (cd $dist && sha256sum "$name".* install.sh >SHA256SUMS)
 echo "package: $dist/$name.deb, .rpm and .tar.gz, install.sh, SHA256SUMS"

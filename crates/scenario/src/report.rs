@@ -1,5 +1,5 @@
 //! The result of a scenario or a chaos run, computed from its events and probe samples. The serialized form is
-//! the JSON report that docs/chaos/scenarios.md describes. All times are milliseconds since the run began.
+//! the JSON report that docs/reference/scenarios.md describes. All times are milliseconds since the run began.
 
 pub mod html;
 pub mod terminal;

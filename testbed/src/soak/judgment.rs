@@ -92,7 +92,8 @@ pub fn of(series: &Series, run: Run) -> Result<Judgment, SoakError> {
         };
 
         let is_total_disk = resource.kind == Kind::DiskBytes && resource.scope.is_empty();
-        let unshortened_parts = images_and_store.filter(|_| is_total_disk && run.divisor.is_some());
+        let has_unshortened_parts = is_total_disk && run.divisor.is_some();
+        let unshortened_parts = if has_unshortened_parts { images_and_store } else { None };
 
         for (node, samples) in samples_by_node {
             let samples = match unshortened_parts.and_then(|parts| parts.get(node)) {

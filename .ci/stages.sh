@@ -90,7 +90,7 @@ stage parity-docker 3 binaries "shipped parity-tests peer-versions" "The Engine 
 stage clients 6 "binaries test-programs setup-programs" "shipped client-tests cluster-tests program-tests peer-versions" \
     "kubectl, client libraries and Docker's clients" 'make clients'
 stage console 4 binaries "shipped console-tests" "The web console, in Chromium" 'make console-test'
-stage rustdoc 4 "" "shipped rustdoc-script" "The documentation in the source builds without warnings" 'make rustdoc'
+stage rustdoc 4 test-programs "shipped rustdoc-script" "The documentation in the source builds without warnings, and its examples pass" 'make rustdoc'
 stage clustered-etcd 8 binaries "shipped clustered-tests" "etcd through a kill, a partition and a drain" 'make clustered ARGS=etcd'
 
 stage chaos 6 binaries shipped "The store's consistency under faults" 'make chaos-store PROFILE=dist SECONDS=300 SEED=$seed'

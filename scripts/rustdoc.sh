@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the documentation in the source, and fails on a warning. It cannot reuse clippy's output, so `make lint` omits it.
+# Builds the documentation in the source, fails on a warning, and runs its examples. It cannot reuse clippy's output, so `make lint` omits it.
 set -euo pipefail
 # shellcheck source=scripts/user.sh
 . "$(dirname "$0")/user.sh"
@@ -11,3 +11,6 @@ cd "$(dirname "$0")/.."
 # Its readers are those of the code: private modules are shown, and links may lead there.
 RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" \
     cargo doc --locked --workspace --no-deps --quiet --document-private-items
+
+# nextest does not run examples. Selecting the whole workspace reuses the tests' build.
+cargo test --locked --workspace --doc --quiet

@@ -8,6 +8,57 @@
 //! Other programs' interfaces, routes and rules are never touched; `docker` only adds a chain behind Docker's rules.
 //! A second pass changes nothing, and traffic keeps flowing when the fabric is dropped. The crate knows nothing about
 //! Kubernetes.
+//!
+//! # Examples
+//!
+//! Before a cluster is created, check that its pod range leaves the host's networks reachable:
+//!
+//! ```
+//! use netfabric::Ipv4Net;
+//! use netfabric::overlap::{HostAddress, HostNetwork};
+//!
+//! // `HostNetwork::read` gets this from the kernel.
+//! let address = HostAddress { link: "eth0".into(), address: [10, 42, 7, 2].into(), length: 24 };
+//! let host = HostNetwork { addresses: vec![address], routes: Vec::new() };
+//!
+//! let pods: Ipv4Net = "10.42.0.0/16".parse()?;
+//! let services: Ipv4Net = "10.43.0.0/16".parse()?;
+//! assert_eq!(host.overlaps(pods).len(), 1);
+//! assert_eq!(host.free_range(16, services), Some("10.44.0.0/16".parse()?));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! A driver runs a pass whenever the [`Desired`] state changes, and whenever the fabric asks for one. It needs root.
+//!
+//! ```
+//! use std::sync::Arc;
+//!
+//! use netfabric::{Desired, Fabric, FabricConfig, OpenError};
+//! use tokio::sync::watch;
+//!
+//! async fn drive(mut changes: watch::Receiver<Arc<Desired>>) -> Result<(), OpenError> {
+//!     let mut fabric = Fabric::open(FabricConfig::default()).await?;
+//!
+//!     loop {
+//!         let desired = changes.borrow_and_update().clone();
+//!         let report = fabric.reconcile(desired).await;
+//!
+//!         // One failure does not stop the pass, and the fabric asks for a retry.
+//!         for failure in &report.failures {
+//!             eprintln!("{failure:?}");
+//!         }
+//!
+//!         tokio::select! {
+//!             () = fabric.wait_for_drift() => {}
+//!             change = changes.changed() => {
+//!                 if change.is_err() {
+//!                     return Ok(());
+//!                 }
+//!             }
+//!         }
+//!     }
+//! }
+//! ```
 
 pub(crate) mod action;
 pub mod arp;

@@ -19,6 +19,50 @@
 //!
 //! Read `replica` first, then `log`, then `state`. The driver is responsible for forwarding and retrying
 //! proposals, failure detection, authentication and encryption.
+//!
+//! # Example
+//!
+//! A cluster of one replica creates a key, and still has it after a power loss. A real driver uses [`FileDisk`].
+//!
+//! ```
+//! use raft_store::sim_disk::MemDisk;
+//! use raft_store::{
+//!     ClusterId, Command, Compare, Config, Effect, Expect, Input, Millis, NodeId, Op, Outcome, ProposalId, Replica,
+//!     SessionId, Transaction,
+//! };
+//!
+//! let disk = MemDisk::new();
+//! let config = |seed| Config::new(NodeId(1), ClusterId([1; 16]), seed);
+//! let mut replica = Replica::create_first(disk.clone(), config(1))?;
+//!
+//! // The only voter elects itself in its first round.
+//! replica.advance(Millis(0))?;
+//!
+//! // A session and a sequence number make it safe to retry a transaction.
+//! let session = SessionId(1);
+//! let transaction = Transaction {
+//!     compares: vec![Compare { key: "greeting".into(), expect: Expect::Absent }],
+//!     ops: vec![Op::Put { key: "greeting".into(), value: "hello".into() }],
+//! };
+//! let open = Command::OpenSession { session };
+//! let create = Command::Transact { session, sequence: 1, epoch: None, transaction };
+//!
+//! replica.handle(Millis(1), Input::Propose { id: ProposalId(1), command: open });
+//! replica.handle(Millis(1), Input::Propose { id: ProposalId(2), command: create });
+//! let effects = replica.advance(Millis(1))?;
+//! assert!(effects.iter().any(|effect| {
+//!     matches!(effect, Effect::Answer { id: ProposalId(2), outcome: Outcome::Applied { changed: true, .. } })
+//! }));
+//!
+//! // What was acknowledged is on the disk.
+//! drop(replica);
+//! disk.lose_unsynced();
+//!
+//! let mut replica = Replica::open(disk, config(2))?;
+//! replica.advance(Millis(0))?;
+//! assert_eq!(replica.view().get(b"greeting").map(|entry| entry.value()), Some(&b"hello"[..]));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 /// Whether the given `planted::Bug` is enabled. Always false without the feature `planted-bugs`.
 macro_rules! planted {

@@ -74,6 +74,7 @@ fn short_cases_on_one_cluster() {
         docker::engine_containers::stop_and_restart_take_a_signal(world),
         docker::engine_containers::top_stats_and_export_describe_a_container(world),
         docker::engine_containers::detach_keys_leave_the_process_running(world),
+        docker::engine_containers::exit_event_waits_for_a_client_that_has_not_read(world),
         docker::engine_objects::buildkit_clients_are_told_the_remedy(world),
         docker::engine_objects::all_tags_are_transferred_and_an_id_is_loaded(world),
         docker::engine_objects::networks_are_found_by_their_ids(world),

@@ -5,6 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use testbed::clock;
 
 use super::engine_api::call;
 use crate::support::shell::{expect_exit, sh, try_sh, until_prints};
@@ -238,10 +239,31 @@ fn read_to_end(stream: &mut impl Read) -> String {
     text
 }
 
+fn open_upgraded(world: &World, path: &str) -> BufReader<UnixStream> {
+    let headers = "Host: docker\r\nConnection: Upgrade\r\nUpgrade: tcp\r\nContent-Length: 0";
+    open_stream(world, &format!("POST {path} HTTP/1.1\r\n{headers}\r\n\r\n"))
+}
+
+/// Compose exits when it gets the event, whatever is still in its other connection.
+pub fn exit_event_waits_for_a_client_that_has_not_read(world: &World) {
+    send(world, r#"POST /containers/create?name=unread -d '{"Image": "small:1", "Cmd": ["echo", "last"]}'"#);
+    let events = open_stream(world, "GET /events HTTP/1.0\r\n\r\n");
+    let mut output = open_upgraded(world, "/containers/unread/attach?stream=1&stdout=1");
+
+    let started_at = clock::now();
+    send(world, "POST /containers/unread/start");
+
+    let mut events = events.lines().map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
+    assert!(events.any(|event| event["Action"] == "die" && event["Actor"]["Attributes"]["name"] == "unread"));
+    assert!(started_at.elapsed() >= Duration::from_secs(2), "the event overtook the output");
+    assert_eq!(read_to_end(&mut output), "\x01\0\0\0\0\0\0\x05last\n");
+
+    sh(world, 0, "skein rm unread");
+}
+
 /// Attaches to a terminal, and waits until the server ends the connection.
 fn type_until_detached(world: &World, path: &str, keys: &str) {
-    let headers = "Host: docker\r\nConnection: Upgrade\r\nUpgrade: tcp\r\nContent-Length: 0";
-    let mut stream = open_stream(world, &format!("POST {path} HTTP/1.1\r\n{headers}\r\n\r\n"));
+    let mut stream = open_upgraded(world, path);
 
     stream.get_mut().write_all(keys.as_bytes()).unwrap();
     read_to_end(&mut stream);

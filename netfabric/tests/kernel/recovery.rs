@@ -117,12 +117,14 @@ pub async fn pass_after_drift(world: &mut World, what: &str) -> Report {
     let fabric = world.nodes[0].fabric.as_ref().unwrap();
     let drift = tokio::time::timeout(stretch(Duration::from_secs(10)), fabric.wait_for_drift()).await;
     assert!(drift.is_ok(), "{what}: no drift was reported");
-    world.pass(0).await
+
+    let report = world.pass(0).await;
+    assert_eq!(report.failures, [], "{what}");
+    report
 }
 
 async fn assert_repaired(world: &mut World, what: &str) {
     let report = pass_after_drift(world, what).await;
-    assert_eq!(report.failures, [], "{what}");
     assert!(report.changes > 0, "{what} was not repaired");
 }
 

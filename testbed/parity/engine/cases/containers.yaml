@@ -79,7 +79,7 @@ process:
   - {RUN: c5, body: {sh: touch /a, HostConfig: {ReadonlyRootfs: true}}}
   - {RUN: c6, body: {sh: busybox grep CapEff /proc/self/status, HostConfig: {CapAdd: [NET_ADMIN], CapDrop: [CHOWN]}}}
   - {RUN: c7, body: {sh: ulimit -n, HostConfig: {Ulimits: [{Name: nofile, Soft: 100, Hard: 200}]}}}
-  - {RUN: c8, body: {sh: busybox grep db /etc/hosts, HostConfig: {ExtraHosts: ["db:10.9.9.9"]}}}
+  - {RUN: c8, body: {sh: busybox grep -w db /etc/hosts, HostConfig: {ExtraHosts: ["db:10.9.9.9"]}}}
 
 # How nginx-proxy and similar programs find their own container.
 own-id:

@@ -21,8 +21,11 @@ is_tree_at() {
 list_contents() {
     local file
 
-    read_git ls-files --stage -- "$@"
-    read_git ls-files --modified --others --exclude-standard -- "$@" | while read -r file; do
+    # If all paths begin alike, git misapplies the exclusions and can list nothing. `.git` prevents that, and matches no file.
+    local paths=(.git "$@")
+
+    read_git ls-files --stage -- "${paths[@]}"
+    read_git ls-files --modified --others --exclude-standard -- "${paths[@]}" | while read -r file; do
         if [ -f "$file" ]; then sha256sum "$file"; else echo "deleted $file"; fi
     done
 }

@@ -78,6 +78,21 @@ status_is() {
 
 nothing_is_recorded() { [ ! -e .ci/evidence.tsv ] || abort "it has recorded: $(<.ci/evidence.tsv)"; }
 
+test_an_exclusion_removes_only_the_files_that_it_matches() {
+    repository <<<'fake a'
+    echo "inputs a src/a ':!*.md'" >.ci/inputs.sh
+    touch src/a/notes.md
+    commit
+    exits_with 0 .ci/run long a
+
+    echo change >>src/a/notes.md
+    commit
+    status_is '^a +holds'
+
+    change a
+    status_is '^a +stale'
+}
+
 test_default_run_stops_at_a_failure_never_resumes_and_records_nothing() {
     repository <<<'unrecorded a "test ! -e .cache/broken"; unrecorded b; fake c'
     exits_with 0 .ci/run

@@ -68,6 +68,7 @@ pub mod validate;
 pub mod volume_directory;
 pub mod volume_usage;
 pub mod webhooks;
+pub mod written;
 
 pub use errors::{ApiError, Cause};
 pub use kinds::{KINDS, Kind};

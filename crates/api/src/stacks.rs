@@ -5,6 +5,8 @@ pub mod history;
 pub mod task;
 pub mod template;
 
+use crate::typed::PodTemplateSpec;
+
 /// The label with the name of an object's stack.
 pub const STACK: &str = "skein.dev/stack";
 /// The label with the name of the service that an object belongs to.
@@ -22,6 +24,11 @@ pub const SLOT: &str = "skein.dev/slot";
 /// The comma-separated versions of the Secrets and ConfigMaps that a pod template mounts.
 pub const FILE_VERSIONS: &str = "skein.dev/stack-files";
 
+/// The comma-separated digests of the images that a pod template was deployed with.
+pub const IMAGE_DIGESTS: &str = "skein.dev/stack-image";
+/// What a dry run's warning begins with if the update would stop a pod that cannot be replaced.
+pub const IRREPLACEABLE_WARNING: &str = "the update stops a pod whose replacement cannot start";
+
 /// The field manager of deploys.
 pub const FIELD_MANAGER: &str = "skein-stack";
 
@@ -31,4 +38,10 @@ pub const TASKS_PREFIX: &str = "tasks.";
 /// The name of a service together with that of its stack, as in Swarm.
 pub fn qualified_name(stack: &str, service: &str) -> String {
     format!("{stack}_{service}")
+}
+
+/// The entries of [`IMAGE_DIGESTS`].
+pub fn image_digests(template: PodTemplateSpec<'_>) -> impl Iterator<Item = &str> {
+    let list = template.metadata().annotations().get(IMAGE_DIGESTS).unwrap_or_default();
+    list.split(',').filter(|digest| !digest.is_empty())
 }

@@ -2,11 +2,12 @@
 //!
 //! A pod that crashes at once can briefly appear ready, so an update deletes an old pod only once the new one has stayed
 //! ready for [`GUARD_SECONDS`]. The Ready condition's time has whole seconds, and comes from the node's clock. The guard
-//! therefore counts from when the leader saw the change.
+//! therefore counts from when the leader saw the change. A new pod on an unreachable node never passes it.
 
 use jiff::{SignedDuration, Timestamp};
 
 use crate::cache::Cached;
+use crate::nodes;
 use crate::pod::PodInfo;
 use crate::step::{Context, Now};
 use crate::wrong_clock;
@@ -31,7 +32,8 @@ impl Guard {
             return Guard::AllPods;
         }
 
-        match pods().filter_map(|pod| guard_end(pod, cx.now)).min() {
+        let reported_pods = pods().filter(|pod| !nodes::is_unreachable(cx.cache, &pod.node));
+        match reported_pods.filter_map(|pod| guard_end(pod, cx.now)).min() {
             Some(passed_at) if passed_at <= cx.now.wall => Guard::CreatedBefore(passed_at.as_second()),
             _ => Guard::AllPods,
         }
@@ -66,7 +68,14 @@ impl Probation {
     }
 
     /// When a ready pod becomes available, if it stays ready. `None` if it already is.
-    pub fn pending_until(self, cached: &Cached, pod: &PodInfo, now: Now) -> Option<Timestamp> {
+    pub fn pending_until(self, cached: &Cached, pod: &PodInfo, cx: &Context<'_>) -> Option<Timestamp> {
+        let now = cx.now;
+
+        // Such a node reports no crash. The time only determines when to check again.
+        if self.guard != Guard::Off && pod.is_ready() && nodes::is_unreachable(cx.cache, &pod.node) {
+            return now.wall.checked_add(SignedDuration::from_secs(GUARD_SECONDS)).ok();
+        }
+
         let requested_end = match self.min_ready_seconds {
             0 => None,
             seconds => {

@@ -317,7 +317,7 @@ impl<'a> Reconciler<'a> {
             guard: if is_updating { Guard::AllPods } else { Guard::Off },
         };
 
-        probation.pending_until(pod.1, pod.2, self.cx.now)
+        probation.pending_until(pod.1, pod.2, self.cx)
     }
 
     fn is_available(&self, pod: &PodRef<'_>) -> bool {

@@ -16,8 +16,9 @@ use super::availability::{Guard, Probation};
 use super::cache::Cached;
 use super::key::ObjectKey;
 use super::replica_set::{PodCounts, count_pods};
+use super::revision_images::{self, LAST_IMAGES};
 use super::step::{Context, Step};
-use super::{queue, removal, template};
+use super::{features, queue, removal, template};
 pub use rolling::Bounds;
 
 const HASH_LABEL: &str = "pod-template-hash";
@@ -78,6 +79,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     if !cached.is_deleting() {
         rollout.choose_current(&mut step);
+        rollout.record_last_images();
         rollback::mark_target(&mut rollout);
         rolling::scale(&mut rollout);
         rollout.prune_history();
@@ -246,7 +248,8 @@ impl<'a> Rollout<'a> {
         }
 
         for (key, value) in self.object.meta().annotations().iter() {
-            if key != APPLIED && key != rollback::TARGET && !key.starts_with(CONTROLLER_PREFIX) {
+            if ![APPLIED, rollback::TARGET, LAST_IMAGES].contains(&key) && !key.starts_with(CONTROLLER_PREFIX)
+            {
                 set.object.set_annotation(key, value);
             }
         }
@@ -255,6 +258,25 @@ impl<'a> Rollout<'a> {
         if let Some(name) = self.object.annotation(FIRST_HOSTNAME) {
             for set in &mut self.sets {
                 set.object.set_annotation(FIRST_HOSTNAME, name);
+            }
+        }
+    }
+
+    /// When a rollout begins, notes the images that the earlier sets still run, so that a rollback can tell whether
+    /// their tags have moved.
+    fn record_last_images(&mut self) {
+        let has_switched = self.cached.object().annotation(REVISION) != self.object.annotation(REVISION);
+        if !has_switched || self.cx.version < features::REVISION_IMAGES {
+            return;
+        }
+
+        for (index, set) in self.sets.iter_mut().enumerate() {
+            let uid = set.object.uid().to_owned();
+            let mut pods = self.cx.cache.pods_of(&uid);
+            if Some(index) != self.current
+                && let Some(images) = pods.find_map(|(_, pod, _)| revision_images::images_of(pod.object()))
+            {
+                set.object.set_annotation(LAST_IMAGES, &images);
             }
         }
     }

@@ -146,6 +146,10 @@ pub const QUIET_NODES: Version = RELEASE_0_4;
 /// The version of every feature that 0.5.0 adds. Earlier versions belong to released binaries, which would not
 /// understand a new feature that is gated on them.
 pub const RELEASE_0_5: Version = Version(8);
+/// A stack's revisions are pinned to their images, and a Deployment's record the images that they ran.
+pub const REVISION_IMAGES: Version = RELEASE_0_5;
+/// A pod that writes to a shared volume stays fenced after its workload is deleted.
+pub const LASTING_FENCES: Version = RELEASE_0_5;
 
 #[cfg(test)]
 mod tests {

@@ -10,6 +10,7 @@
 
 mod leases;
 pub(crate) mod policy;
+pub mod writers;
 
 use std::collections::BTreeMap;
 

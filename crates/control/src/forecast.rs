@@ -1,4 +1,4 @@
-//! Predicts what would happen to the workloads if a node died now.
+//! Predicts what would happen to the workloads if a node died now, or if one of them were updated.
 //!
 //! The real controllers and the scheduler run on a private copy of the state ([`simulation`]). This module only
 //! compares the pods before and after, so it knows no rule of scheduling or failover.
@@ -7,9 +7,11 @@ mod simulation;
 
 use std::collections::BTreeMap;
 
+use api::annotations::ROLLBACK;
+use api::kinds::Kind;
 use api::network::ClusterNetwork;
 use api::skein_v1::{NodeForecast, PodForecast, WorkloadForecast, risk};
-use api::typed::{DaemonSet, EndpointSlice, Node, Pod, ReplicaSet, Service};
+use api::typed::{DaemonSet, Deployment, EndpointSlice, Node, Pod, ReplicaSet, Service};
 use api::{Object, containers, keys};
 use raft_store::View;
 
@@ -17,7 +19,7 @@ use crate::cache::{Cache, Cached};
 use crate::fencing::Record;
 use crate::key::ObjectKey;
 use crate::{Control, Now, conditions, nodes};
-use simulation::Outcome;
+use simulation::{Event, Outcome};
 
 const NO_QUORUM: &str = "No pod is replaced without a quorum";
 const FROZEN: &str = "The pod is fenced, so it is frozen without a quorum";
@@ -89,7 +91,7 @@ impl Forecaster {
         }
 
         let outcome = if partial.quorum.holds {
-            simulation::run(&mut self.control, &self.view, self.now, &partial.node, &self.terminating_pods)
+            self.simulate(Event::NodeDies(&partial.node))
         } else {
             self.without_quorum(&partial.node)
         };
@@ -113,6 +115,38 @@ impl Forecaster {
 
         forecast.risks = risks(&forecast);
         forecast
+    }
+
+    /// Why a pod that serves now would be stopped and not replaced, if a workload were changed to `updated`.
+    pub fn update_obstacle(&mut self, kind: &'static Kind, mut updated: Object) -> Option<String> {
+        let own_workload = Workload {
+            namespace: updated.namespace().into(),
+            kind: kind.kind.into(),
+            name: updated.name().into(),
+        };
+        let ready = *self.ready_replicas.get(&own_workload)?;
+
+        // Neither further replicas nor a rollback change the answer, and both would hide it.
+        updated.edit_meta().annotations().key(ROLLBACK).remove();
+        if kind == Deployment::KIND {
+            let replicas = Deployment::of(&updated).spec().replicas().unwrap_or(1);
+            Deployment::edit(&mut updated).spec().replicas().set(replicas.min(ready as i64));
+        }
+
+        let outcome = self.simulate(Event::WorkloadChanges(kind, updated));
+        let cache = &self.control.cache;
+        let stops_pod = outcome.displaced.iter().any(|(pod, _)| workload(cache, pod) == own_workload);
+
+        // The new ReplicaSet existed only in the simulation, but a pod's name begins with that of its workload.
+        let mut pending = outcome.unschedulable.into_iter();
+        let pending = pending.find(|(pod, _)| pod.name().starts_with(&own_workload.name));
+        let reason = pending.map(|(_, reason)| reason).or(outcome.refusals.into_iter().next());
+
+        reason.filter(|_| stops_pod)
+    }
+
+    fn simulate(&mut self, event: Event<'_>) -> Outcome {
+        simulation::run(&mut self.control, &self.view, self.now, event, &self.terminating_pods)
     }
 
     /// No controller runs, and no node can renew its leases.

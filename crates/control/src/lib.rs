@@ -54,6 +54,7 @@ mod removal;
 pub mod replacement;
 mod replica_set;
 pub mod replication;
+pub mod revision_images;
 mod revisions;
 mod runtime_class;
 mod scheduler;

@@ -62,7 +62,7 @@ pub fn count_pods(cx: &Context<'_>, uid: &str, probation: Probation) -> PodCount
     }
 
     for (_, cached, pod) in cx.cache.pods_of(uid).filter(|(_, _, pod)| is_serving(cx, pod)) {
-        match probation.pending_until(cached, pod, cx.now) {
+        match probation.pending_until(cached, pod, cx) {
             Some(at) => {
                 counts.next_available_at = Some(counts.next_available_at.map_or(at, |next| next.min(at)))
             }
@@ -78,7 +78,7 @@ fn probation(set: &Cached) -> Probation {
 }
 
 fn is_available(cx: &Context<'_>, cached: &Cached, pod: &PodInfo, probation: Probation) -> bool {
-    probation.is_immediate() || (pod.is_ready() && probation.pending_until(cached, pod, cx.now).is_none())
+    probation.is_immediate() || (pod.is_ready() && probation.pending_until(cached, pod, cx).is_none())
 }
 
 /// How many more unscheduled pods this owner may have.

@@ -251,7 +251,7 @@ impl<'a> Reconciler<'a> {
     }
 
     fn state(&self, (_, cached, pod): &PodRef<'_>, step: &mut Step) -> State {
-        match self.probation(cached).pending_until(cached, pod, self.cx.now) {
+        match self.probation(cached).pending_until(cached, pod, self.cx) {
             _ if pod.deleting => State::Terminating,
             _ if pod.is_terminated() => State::Terminated,
             _ if nodes::is_lost(self.cx.cache, &pod.node) => State::Terminating,

@@ -31,7 +31,8 @@ pub fn age(time: Option<&str>, now: Timestamp) -> String {
     }
 }
 
-/// `starting`, `healthy` or `unhealthy`, if the container is running and has a health check or a readiness probe.
+/// `starting`, `healthy` or `unhealthy`, if the container is running and has a health check or a readiness probe. A
+/// stack's health check is a startup and a liveness probe.
 pub fn health(pod: &Object, status: &Value) -> Option<String> {
     if !status["state"]["running"].is_object() || is_lost(&pod.0) || lifecycle::is_paused(pod) {
         return None;
@@ -40,7 +41,13 @@ pub fn health(pod: &Object, status: &Value) -> Option<String> {
         return Some(health.status);
     }
 
-    let is_probed = pod.0["spec"]["containers"][0]["readinessProbe"].is_object();
+    let container = &pod.0["spec"]["containers"][0];
+    let has_check = pod.label(api::stacks::STACK).is_some() && container["livenessProbe"].is_object();
+    if has_check && status["started"] != true {
+        return Some("starting".into());
+    }
+
+    let is_probed = has_check || container["readinessProbe"].is_object();
     let readiness = if status["ready"] == true { "healthy" } else { "unhealthy" };
     is_probed.then(|| readiness.into())
 }

@@ -1,7 +1,7 @@
-//! Keeps the images that containers are pinned to in the cluster, even if their tags are moved or removed.
+//! Keeps the images that containers and stacks' revisions are pinned to, even if their tags are moved or removed.
 //!
 //! An image that loses its last tag gets an untagged record, so that it is replicated, listed and pruned like
-//! any other. This module also releases [`holds`], but never deletes an image record.
+//! any other. This module also releases [`holds`] and [`image_pins`], but never deletes an image record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,16 +10,18 @@ use std::time::Duration;
 use ::images::{Digest, ImageStore, Loaded};
 use agent_cluster::clock;
 use agent_cluster::store::{TransactionBuilder, read_unversioned};
-use agent_objects::objects::holds;
 use agent_objects::objects::image_records::{PULLED_BY, UNTAGGED_PREFIX};
+use agent_objects::objects::references::{self, expect_no_new_users};
+use agent_objects::objects::{holds, image_pins};
 use api::reference::{OWN_REGISTRY, Reference};
 use api::typed::{Image, Pod};
 use api::{Object, containers, keys};
+use control::revision_images::PIN_PREFIX;
 use raft_store::{Transaction, View};
 use serde_json::json;
 use tracing::warn;
 
-use crate::images::origin::PULLED;
+use crate::images::origin::{KEPT_FOR_REVISION, PULLED};
 use crate::images::{Images, copies, image_kind, object_names};
 
 /// Interval between two passes while no image changes.
@@ -33,7 +35,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(3);
 pub async fn run(node_images: Arc<Images>) {
     let cluster = &node_images.cluster;
     let mut leadership = cluster.store.leadership();
-    let mut changes = cluster.store.subscribe().kinds(&[image_kind()]);
+    // The membership includes the cluster version, with which the stacks of earlier releases get their pins.
+    let mut changes = cluster.store.subscribe().kinds(&[image_kind()]).membership();
     loop {
         let epoch = leadership.borrow_and_update().epoch;
         let mut is_done = false;
@@ -62,13 +65,40 @@ pub async fn run(node_images: Arc<Images>) {
 
 /// What the leader writes: pins, holds and untagged records. Empty when everything is in place.
 fn plan(view: &View, new_uid: &dyn Fn() -> String) -> Vec<Transaction> {
-    let expect_unchanged =
-        |key: &str| TransactionBuilder::new().expect_unchanged(key, view.get(key.as_bytes()));
     let mut transactions = Vec::new();
-    let mut pinned_digests = BTreeSet::new();
+    let container_digests = plan_containers(view, &mut transactions);
+    let revision_digests = plan_revisions(view, &mut transactions);
+
+    let revisions = revision_digests.into_iter().map(|digest| (digest, User::Revision));
+    let containers = container_digests.into_iter().map(|digest| (digest, User::Container));
+    plan_holds(view, &revisions.chain(containers).collect(), new_uid, &mut transactions);
+
+    transactions.into_iter().map(TransactionBuilder::build).collect()
+}
+
+/// What an image is held for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum User {
+    Container,
+    Revision,
+}
+
+fn expect_unchanged(view: &View, key: &str) -> TransactionBuilder {
+    TransactionBuilder::new().expect_unchanged(key, view.get(key.as_bytes()))
+}
+
+/// Deletes a pin or a hold, unless its image has gained a user.
+fn release(view: &View, key: &str, digest: &str) -> TransactionBuilder {
+    let deletion = expect_unchanged(view, key).delete(key);
+    expect_no_new_users(deletion, view, &[references::Reference::Image(digest.into())])
+}
+
+/// Returns the digests that containers are pinned to.
+fn plan_containers(view: &View, transactions: &mut Vec<TransactionBuilder>) -> BTreeSet<String> {
+    let mut digests = BTreeSet::new();
     for pod in holds::container_pods(view) {
         let Some(digest) = containers::image(&pod) else { continue };
-        pinned_digests.insert(digest.to_string());
+        digests.insert(digest.to_string());
 
         // A pin that only the status knows would be lost when the container is rescheduled.
         let mut annotated_pod = pod.clone();
@@ -77,50 +107,84 @@ fn plan(view: &View, new_uid: &dyn Fn() -> String) -> Vec<Transaction> {
         if annotated_pod != pod {
             api::managed::system::record(Pod::KIND, &pod, &mut annotated_pod, clock::wall());
             let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
-            transactions.push(expect_unchanged(&key).put(&key, annotated_pod.to_vec()));
+            transactions.push(expect_unchanged(view, &key).put(&key, annotated_pod.to_vec()));
         }
     }
 
-    // Release the holds that no container needs.
-    let by_digest = |image: Object| (Image::of(&image).spec().digest().to_string(), image);
-    let holds_by_digest: BTreeMap<String, Object> = holds::held_records(view).map(by_digest).collect();
-    for key in holds_by_digest
-        .keys()
-        .filter(|digest| !pinned_digests.contains(*digest))
-        .map(|digest| holds::key(digest))
-    {
-        transactions.push(expect_unchanged(&key).delete(&key));
+    digests
+}
+
+/// Returns the digests that stacks' revisions are pinned to.
+fn plan_revisions(view: &View, transactions: &mut Vec<TransactionBuilder>) -> BTreeSet<String> {
+    let pins: Vec<image_pins::Pin> = image_pins::needed(view).into_iter().map(|(pin, _)| pin).collect();
+    for pin in pins.iter().filter(|pin| view.get(pin.key.as_bytes()).is_none()) {
+        transactions.push(pin.write(TransactionBuilder::new().expect_absent(&pin.key), view));
+    }
+
+    let needed_keys: BTreeSet<&[u8]> = pins.iter().map(|pin| pin.key.as_bytes()).collect();
+    for entry in view.prefix(PIN_PREFIX.as_bytes(), None).filter(|entry| !needed_keys.contains(entry.key())) {
+        let key = String::from_utf8_lossy(entry.key());
+        transactions.push(release(view, &key, &String::from_utf8_lossy(entry.value())));
+    }
+
+    pins.into_iter().map(|pin| pin.digest).collect()
+}
+
+fn plan_holds(
+    view: &View,
+    users: &BTreeMap<String, User>,
+    new_uid: &dyn Fn() -> String,
+    transactions: &mut Vec<TransactionBuilder>,
+) {
+    for entry in view.prefix(holds::PREFIX.as_bytes(), None) {
+        let digest = String::from_utf8_lossy(&entry.key()[holds::PREFIX.len()..]);
+        if !users.contains_key(&*digest) {
+            transactions.push(release(view, &holds::key(&digest), &digest));
+        }
+    }
+    if users.is_empty() {
+        return;
+    }
+
+    let prefix = keys::prefix(image_kind(), None);
+    let mut records = BTreeMap::new();
+    for record in view.prefix(prefix.as_bytes(), None).filter_map(read_unversioned) {
+        add_record(&mut records, record);
     }
 
     // Refresh the hold of an image that has a record, and give a record to one that has only a hold.
-    let prefix = keys::prefix(image_kind(), None);
-    let images_by_digest: BTreeMap<String, Object> = if pinned_digests.is_empty() {
-        BTreeMap::new()
-    } else {
-        view.prefix(prefix.as_bytes(), None).filter_map(read_unversioned).map(by_digest).collect()
-    };
-
-    for digest in &pinned_digests {
+    for (digest, user) in users {
         let key = holds::key(digest);
-        match (images_by_digest.get(digest), holds_by_digest.get(digest)) {
-            // The status lists the nodes that have the blobs.
-            (Some(image), hold)
-                if hold.is_none_or(|hold| {
-                    Image::of(hold).status().json() != Image::of(image).status().json()
-                }) =>
-            {
-                transactions.push(expect_unchanged(&key).put(&key, image.to_vec()));
-            }
+        let hold = view.get(key.as_bytes()).and_then(read_unversioned);
+
+        match (records.get(digest), hold) {
+            (Some(record), Some(hold)) if has_same_content(record, &hold) => {}
+            (Some(record), _) => transactions.push(expect_unchanged(view, &key).put(&key, record.to_vec())),
             (None, Some(hold)) => {
-                let (record_key, image) = untagged_record(hold, &new_uid());
-                transactions
-                    .push(expect_unchanged(&key).expect_absent(&record_key).put(&record_key, image.to_vec()));
+                let (record_key, record) = untagged_record(&hold, digest, *user, &new_uid());
+                let creation = expect_unchanged(view, &key).expect_absent(&record_key);
+
+                transactions.push(creation.put(&record_key, record.to_vec()));
+                add_record(&mut records, record);
             }
-            _ => {}
+            (None, None) => {}
         }
     }
+}
 
-    transactions.into_iter().map(TransactionBuilder::build).collect()
+/// A container is pinned to an image's ID, and a revision to its index if it has one.
+fn add_record(records: &mut BTreeMap<String, Object>, record: Object) {
+    let spec = Image::of(&record).spec();
+    for digest in [spec.digest(), spec.index()].into_iter().filter(|digest| !digest.is_empty()) {
+        records.insert(digest.into(), record.clone());
+    }
+}
+
+/// The status lists the nodes that have the blobs. A record gains blobs with a new architecture.
+fn has_same_content(record: &Object, hold: &Object) -> bool {
+    let [record, hold] = [record, hold].map(Image::of);
+    record.status().json() == hold.status().json()
+        && record.spec().blobs().json() == hold.spec().blobs().json()
 }
 
 /// `REPOSITORY@DIGEST`. An image that was deleted from the cluster's registry must not reappear in it.
@@ -133,15 +197,18 @@ pub fn digest_reference(name: &str, digest: &str) -> String {
     }
 }
 
-/// The key and the record of the same image without its tag.
-pub fn untagged_record(image: &Object, uid: &str) -> (String, Object) {
-    let reference = digest_reference(Image::of(image).spec().reference(), Image::of(image).spec().digest());
+/// The key and the record of the same image without its tag, for a user that is pinned to `digest`.
+pub fn untagged_record(image: &Object, digest: &str, user: User, uid: &str) -> (String, Object) {
+    let reference = digest_reference(Image::of(image).spec().reference(), digest);
     let [name, _] = object_names(&reference);
     let mut record = image.clone();
     let created_at = image.meta().creation_timestamp().as_str();
     record.edit_meta().set_json(json!({"name": name, "uid": uid, "creationTimestamp": created_at}));
     for name in [PULLED, PULLED_BY] {
         record.edit_meta().annotations().key(name).set_if_present(image.annotation(name));
+    }
+    if user == User::Revision {
+        record.set_annotation(KEPT_FOR_REVISION, "true");
     }
     Image::edit(&mut record).spec().reference().set(&reference);
 
@@ -248,6 +315,35 @@ mod tests {
         tag(&mut bed, 2);
         assert_eq!(settle(&mut bed).len(), 2);
         assert_eq!(containers::image(&bed.get("Pod", "a").unwrap()), Some(digest(1).as_str()));
+    }
+
+    #[test]
+    fn stack_of_an_earlier_release_is_pinned_to_its_index_until_its_revision_goes() {
+        let mut bed = Bed::upgraded();
+        let name = &object_names("app:1")[0];
+        let tag_index = |bed: &mut Bed, index: u8| {
+            let spec =
+                json!({"reference": "docker.io/library/app:1", "digest": digest(0), "index": digest(index)});
+            bed.create("Image", json!({"metadata": {"name": name}, "spec": spec}));
+        };
+        let pin_count = |bed: &Bed| bed.view().prefix(PIN_PREFIX.as_bytes(), None).count();
+
+        tag_index(&mut bed, 1);
+        let metadata = json!({"annotations": {api::stacks::IMAGE_DIGESTS: digest(1)}});
+        let template =
+            json!({"metadata": metadata, "spec": {"containers": [{"name": "a", "image": "app:1"}]}});
+        let set =
+            bed.create("ReplicaSet", json!({"metadata": {"name": "a"}, "spec": {"template": template}}));
+        assert_eq!((settle(&mut bed).len(), pin_count(&bed)), (1, 1));
+
+        // Only the image of another architecture has changed.
+        tag_index(&mut bed, 2);
+        assert!(settle(&mut bed).contains(&format!("docker.io/library/app@{}", digest(1))));
+        assert!(holds::record(&bed.view(), &digest(1)).unwrap().annotation_is_true(KEPT_FOR_REVISION));
+
+        bed.remove(&set);
+        settle(&mut bed);
+        assert_eq!((holds::held_records(&bed.view()).count(), pin_count(&bed)), (0, 0));
     }
 
     #[test]

@@ -10,6 +10,8 @@ use tracing::debug;
 pub const PULLED: &str = "skein.dev/pulled";
 /// RFC 3339. Only an image that a retention applies to has it.
 pub const UNUSED_SINCE: &str = "skein.dev/unused-since";
+/// `"true"` on an image that has outlasted its tag only because a stack's revision is pinned to it.
+pub const KEPT_FOR_REVISION: &str = "skein.dev/kept-for-revision";
 
 /// Why a pulled image is in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -20,6 +20,7 @@ mod replicated;
 mod sandbox;
 mod signing_requests;
 mod tmpfs;
+mod updates;
 
 use std::sync::Arc;
 
@@ -31,7 +32,7 @@ use api::{Object, keys};
 use raft_store::View;
 
 use super::webhooks::Admission;
-use super::{Objects, Part, namespace, references, volume_writers};
+use super::{Objects, Part, image_pins, namespace, references, volume_writers};
 use crate::access::{Attributes, Caller, escalation, policy};
 pub use agent_cluster::store::list_shared;
 pub use images::Repositories;
@@ -81,6 +82,12 @@ impl Objects {
         if part != Part::Status {
             plan = volume_writers::admit(plan, view, kind, old, new)?;
             plan = references::mark_added(plan, view, kind, old, new);
+            plan = image_pins::admit(plan, view, kind, old, new);
+        }
+        if let Some(caller) = &self.caller
+            && part == Part::Main
+        {
+            updates::warn(caller, write, admission.is_dry_run()).await;
         }
 
         admission.validate(view, old, new).await.map(|()| plan)

@@ -1,7 +1,8 @@
-//! Holds: a copy of the record of every image that a container is pinned to, stored under the image's digest.
+//! Holds: a copy of the record of every image that a container or a stack's revision is pinned to, stored under
+//! that digest.
 //!
-//! A hold is written in the transaction that creates the container, so a later change to the image's tag
-//! cannot lose the image. `node/disks/pinned.rs` manages holds from then on.
+//! A hold is written in the transaction that creates the container or the revision, so a later change to the image's
+//! tag cannot lose the image. `agent_disks::disks::pinned` manages holds from then on.
 
 use agent_cluster::store::{TransactionBuilder, read_unversioned};
 use api::kinds::Kind;
@@ -9,7 +10,9 @@ use api::typed::{Image, Pod};
 use api::{Object, containers, keys};
 use raft_store::View;
 
-/// The prefix of holds; the manifest digest follows.
+use super::image_records::has_digest;
+
+/// The prefix of holds; the digest of a manifest or an index follows.
 pub const PREFIX: &str = "image-holds/";
 
 pub fn key(digest: &str) -> String {
@@ -22,7 +25,7 @@ pub fn held_records(view: &View) -> impl Iterator<Item = Object> {
 }
 
 /// The objects of a kind whose stored form contains `text`. The others are not decoded.
-fn objects_mentioning(view: &View, kind: &Kind, text: &str) -> Vec<Object> {
+pub(super) fn objects_mentioning(view: &View, kind: &Kind, text: &str) -> Vec<Object> {
     let prefix = keys::prefix(kind, None);
     let entries = view.prefix(prefix.as_bytes(), None);
     let entries = entries
@@ -37,12 +40,10 @@ pub fn container_pods(view: &View) -> Vec<Object> {
     pods
 }
 
-/// The record of the image with this manifest digest, under any name; its hold if no name is left.
+/// The record of the image with this digest, under any name; its hold if no name is left.
 pub fn record(view: &View, digest: &str) -> Option<Object> {
-    let named_record = objects_mentioning(view, Image::KIND, digest).into_iter().find(|image| {
-        let spec = Image::of(image).spec();
-        spec.digest() == digest || spec.platforms().any(|platform| platform.digest() == digest)
-    });
+    let named_record =
+        objects_mentioning(view, Image::KIND, digest).into_iter().find(|image| has_digest(image, digest));
     named_record.or_else(|| read_unversioned(view.get(key(digest).as_bytes())?))
 }
 

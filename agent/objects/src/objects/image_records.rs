@@ -7,6 +7,7 @@ use api::typed::{Image, Secret};
 use api::{Object, keys};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+pub use control::revision_images::has_digest;
 use images::registry::Credential;
 use raft_store::View;
 use sha2::{Digest, Sha256};
@@ -82,12 +83,6 @@ fn object_name(full_name: &str) -> String {
         "{readable_part}-{}",
         agent_cluster::identity::pki::hex(&Sha256::digest(full_name.as_bytes())[..4])
     )
-}
-
-/// Whether this is the digest of the image, of its index, or of its manifest for another architecture.
-pub fn has_digest(image: &Object, digest: &str) -> bool {
-    let spec = Image::of(image).spec();
-    [spec.digest(), spec.index()].contains(&digest) || spec.platforms().any(|entry| entry.digest() == digest)
 }
 
 /// The registry credentials in a Secret, in either of the two formats.

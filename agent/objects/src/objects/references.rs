@@ -16,8 +16,8 @@ use api::containers::{self, CONTAINER};
 use api::kinds::Kind;
 use api::pod_security::template;
 use api::typed::{
-    CronJob, DaemonSet, Deployment, Image, Job, Namespace, Network, PersistentVolumeClaim, Pod, ReplicaSet,
-    ReplicationController, StatefulSet,
+    ControllerRevision, CronJob, DaemonSet, Deployment, Image, Job, Namespace, Network,
+    PersistentVolumeClaim, Pod, ReplicaSet, ReplicationController, StatefulSet,
 };
 use api::{Object, keys, network};
 use raft_store::{Version, View};
@@ -36,6 +36,19 @@ pub const USER_KINDS: [&Kind; 8] = [
     Job::KIND,
     ReplicaSet::KIND,
     ReplicationController::KIND,
+];
+
+/// Those, and the revisions of StatefulSets and DaemonSets. Workloads come first.
+pub const TEMPLATE_KINDS: [&Kind; 9] = [
+    Deployment::KIND,
+    StatefulSet::KIND,
+    DaemonSet::KIND,
+    CronJob::KIND,
+    Job::KIND,
+    ReplicationController::KIND,
+    ReplicaSet::KIND,
+    ControllerRevision::KIND,
+    Pod::KIND,
 ];
 
 /// Something that an object uses. Claims are identified by their store keys.

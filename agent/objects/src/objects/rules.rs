@@ -24,7 +24,8 @@ use super::ingress::{
 use super::references::{self, Reference};
 use super::{Part, signing_requests};
 use super::{
-    definition, dns, gateway, holds, namespace, network, pod, priority, replicated, secret, service,
+    definition, dns, gateway, holds, namespace, network, pod, priority, replicated, revisions, secret,
+    service,
 };
 use crate::access::User;
 
@@ -232,7 +233,17 @@ static RULES: [Rules; 51] = [
         preserve: |_, new| secret::merge_string_data(new),
         ..BASE
     },
-    Rules { kind: typed::Deployment::ID, prepare: |object| set_status(object, json!({})), ..BASE },
+    Rules {
+        kind: typed::Deployment::ID,
+        prepare: |object| set_status(object, json!({})),
+        allocate: |old, new, view, _| {
+            if let Some(old) = old {
+                revisions::follow_tags(old, new, view);
+            }
+            Ok(TransactionBuilder::new())
+        },
+        ..BASE
+    },
     Rules {
         kind: typed::ReplicaSet::ID,
         prepare: |object| set_status(object, json!({"replicas": 0})),
@@ -287,8 +298,9 @@ static RULES: [Rules; 51] = [
         kind: typed::DaemonSet::ID,
         prepare: daemon_set::prepare,
         as_requested: daemon_set::as_requested,
-        allocate: |old, new, _, _| {
+        allocate: |old, new, view, _| {
             if let Some(old) = old {
+                revisions::follow_tags(old, new, view);
                 daemon_set::count_template_change(old, new);
             }
             Ok(TransactionBuilder::new())

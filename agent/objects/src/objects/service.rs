@@ -306,6 +306,18 @@ fn is_port_free(view: &View, port: i64) -> bool {
     view.get(format!("{PORT_KEY_PREFIX}{port}").as_bytes()).is_none()
 }
 
+/// The end of a sentence that names the Service with this port. One in another namespace is not disclosed.
+fn port_holder(view: &View, port: i64, requester: &Object) -> String {
+    let entry = view.get(format!("{PORT_KEY_PREFIX}{port}").as_bytes());
+    let owner = entry.and_then(|entry| str::from_utf8(entry.value()).ok()?.split_once('/'));
+
+    match owner {
+        Some((namespace, name)) if namespace == requester.namespace() => format!(" to service/{name}"),
+        Some(_) => " to a Service in another namespace: find it with 'skein get services -A'".into(),
+        None => String::new(),
+    }
+}
+
 fn random_free_port(view: &View, excluded: &[i64], random: &dyn Fn() -> u64) -> Result<i64, ApiError> {
     let range_size = NODE_PORTS.end() - NODE_PORTS.start() + 1;
     let start = (random() % range_size as u64) as i64;
@@ -344,10 +356,8 @@ fn choose_ports(
             Some(number) if is_port_free(view, number) => number,
             Some(number) => {
                 let field = format!("spec.ports[{index}].nodePort");
-                return Err(invalid(
-                    object,
-                    Cause::invalid(&field, &json!(number), "provided port is already allocated"),
-                ));
+                let why = format!("provided port is already allocated{}", port_holder(view, number, object));
+                return Err(invalid(object, Cause::invalid(&field, &json!(number), &why)));
             }
             None if spec.type_() == ServiceType::LoadBalancer
                 && spec.allocate_load_balancer_node_ports() == Some(false) =>

@@ -10,8 +10,9 @@ use api::Object;
 use api::containers::{self, CONTAINER, names};
 use api::errors::ApiError;
 use api::kinds::Kind;
-use api::pod_security::{all_containers, template};
+use api::pod_security::template;
 use api::typed::{ConditionStatus, Deployment, Job, Pod, PodPhase, PodTemplateSpec, ReplicaSet, Workload};
+use api::written::{self, Data};
 use docker_compat::progress::{Status, is_current, status_of};
 use docker_compat::stack::STACK;
 use raft_store::View;
@@ -115,17 +116,11 @@ fn is_idle(kind: &Kind, object: &Object) -> bool {
 }
 
 fn writable_claims(pod: PodTemplateSpec<'_>) -> BTreeSet<&str> {
-    let mounts = all_containers(pod).flat_map(|container| container.volume_mounts());
-    let writable_volumes: BTreeSet<&str> =
-        mounts.filter(|mount| !mount.read_only()).map(|mount| mount.name()).collect();
-
-    pod.spec()
-        .volumes()
-        .filter(|volume| writable_volumes.contains(volume.name()))
-        .map(|volume| volume.persistent_volume_claim())
-        .filter(|source| source.exists() && !source.read_only())
-        .map(|source| source.claim_name())
-        .collect()
+    let claims = written::by(pod.spec()).filter_map(|data| match data {
+        Data::Claim(name) => Some(name),
+        Data::Directory(_) => None,
+    });
+    claims.collect()
 }
 
 /// Refuses a write that adds a second writer, and makes its transaction fail if one appears after `view`.

@@ -60,6 +60,12 @@ pub struct Admission<'a> {
     dry_run: bool,
 }
 
+impl Admission<'_> {
+    pub fn is_dry_run(&self) -> bool {
+        self.dry_run
+    }
+}
+
 impl Objects {
     pub fn admission<'a>(
         &'a self,

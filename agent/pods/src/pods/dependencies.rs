@@ -55,6 +55,7 @@ pub fn of(pod: &Object, view: &View, obstacles: Obstacles) -> Dependencies {
     }
 
     let may_use_digest = pod.annotation_is_true(containers::CONTAINER)
+        || pod.annotation(api::stacks::IMAGE_DIGESTS).is_some()
         || pod_spec::images(Pod::of(pod).spec()).any(|name| name.contains('@'));
     Dependencies { keys: store_keys, all_images: obstacles.has_failed && may_use_digest }
 }

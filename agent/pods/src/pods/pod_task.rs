@@ -72,6 +72,8 @@ pub struct PodTask {
     follows_all_images: bool,
     /// This pass found that the pod may not start yet.
     is_held: bool,
+    /// The key of the pod that this pass found to be still using the volumes.
+    predecessor_key: Option<String>,
     /// Part of this pass failed, so it is repeated even if nothing changes.
     needs_retry: bool,
     shared: Arc<Shared>,
@@ -147,6 +149,7 @@ impl PodTask {
             changes: host.cluster.store.subscribe(),
             follows_all_images: false,
             is_held: false,
+            predecessor_key: None,
             needs_retry: false,
             host,
             uid,
@@ -252,7 +255,8 @@ impl PodTask {
         let probed_pod = if facts.paused { None } else { pod };
         self.run_due_probes(probed_pod, visible_state.as_ref());
 
-        let step = self.next_step(pod, &mut facts);
+        let has_started = state.is_some_and(|state| !state.containers.is_empty());
+        let step = self.next_step(pod, &mut facts, has_started);
         // Before the status is written, which takes long without a quorum.
         self.begin_stops(&step, pod, state, &facts);
         if let Some(pod) = pod {
@@ -310,15 +314,21 @@ impl PodTask {
     }
 
     /// Completes the facts with the effects of the probes, and plans.
-    fn next_step(&mut self, pod: Option<&Object>, facts: &mut ObservedPod) -> Step {
+    fn next_step(&mut self, pod: Option<&Object>, facts: &mut ObservedPod, has_started: bool) -> Step {
         facts.activities = self.stops.activities().chain(self.starts.activities()).collect();
         for container in &mut facts.containers {
             let is_running = matches!(container.state, plan::ContainerState::Running { .. });
             container.is_started = is_running && self.probes.is_started(&container.name);
         }
 
-        match plan::next(pod, facts) {
-            Step::Sandbox | Step::Start { .. } if pod.is_some_and(|pod| !self.may_start(pod)) => {
+        let step = plan::next(pod, facts);
+        let is_first_start = matches!(step, Step::Sandbox | Step::Start { .. }) && !has_started;
+        let has_predecessor = self.await_predecessor(pod.filter(|_| is_first_start));
+
+        match step {
+            Step::Sandbox | Step::Start { .. }
+                if has_predecessor || pod.is_some_and(|pod| !self.may_start(pod)) =>
+            {
                 self.is_held = true;
                 Step::Wait { until: None }
             }

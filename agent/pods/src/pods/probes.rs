@@ -127,6 +127,8 @@ struct ContainerProbes {
     attempt: u32,
     started: bool,
     ready: bool,
+    /// Its liveness probe has failed, and it is not ready for that reason.
+    is_unhealthy: bool,
     by_kind: BTreeMap<Kind, ProbeState>,
 }
 
@@ -135,6 +137,8 @@ struct ContainerProbes {
 pub struct Probes {
     timings: BTreeMap<(String, Kind), Timing>,
     containers: BTreeMap<String, ContainerProbes>,
+    /// A stack's liveness probe is its health check, so it also decides whether a container gets traffic.
+    has_health_checks: bool,
 }
 
 impl Probes {
@@ -147,7 +151,11 @@ impl Probes {
             }
         }
 
-        Probes { timings, containers: BTreeMap::new() }
+        Probes {
+            timings,
+            containers: BTreeMap::new(),
+            has_health_checks: pod.label(api::stacks::STACK).is_some(),
+        }
     }
 
     pub fn is_started(&self, container: &str) -> bool {
@@ -155,9 +163,9 @@ impl Probes {
     }
 
     pub fn is_ready(&self, container: &str) -> bool {
-        self.containers
-            .get(container)
-            .is_none_or(|container_probes| container_probes.started && container_probes.ready)
+        self.containers.get(container).is_none_or(|container_probes| {
+            container_probes.started && container_probes.ready && !container_probes.is_unhealthy
+        })
     }
 
     /// When the next probe is due.
@@ -217,6 +225,10 @@ impl Probes {
                 attempt,
                 started: was_started || !has_probe(Kind::Startup),
                 ready: was_ready || !has_probe(Kind::Readiness),
+                is_unhealthy: self.has_health_checks
+                    && has_probe(Kind::Liveness)
+                    && was_started
+                    && !was_ready,
                 by_kind: BTreeMap::new(),
             };
 
@@ -310,6 +322,7 @@ impl Probes {
                     container_probes.ready = false;
                 } else if has_reached_threshold {
                     probe_state.failure_streak = 0;
+                    container_probes.is_unhealthy = self.has_health_checks;
                     effects.push(Effect::Restart { which: probe_id });
                 }
 
@@ -342,7 +355,7 @@ impl ContainerProbes {
                 }
             }
             Kind::Readiness => self.ready = true,
-            Kind::Liveness => {}
+            Kind::Liveness => self.is_unhealthy = false,
         }
     }
 }
@@ -395,6 +408,23 @@ mod tests {
 
     fn begins(kind: Kind) -> Vec<Effect> {
         vec![Effect::Probe(which(kind))]
+    }
+
+    #[test]
+    fn failed_health_check_makes_only_a_stacks_container_unready() {
+        for is_stack in [false, true] {
+            let mut probes =
+                Probes { has_health_checks: is_stack, ..probes(json!({"livenessProbe": probe(json!({}))})) };
+            probes.handle(0, running_input(0, false));
+            probes.handle(1, ended(Kind::Liveness, false));
+            assert!(probes.is_ready("a"));
+
+            probes.handle(2, ended(Kind::Liveness, false));
+            assert_eq!(probes.is_ready("a"), !is_stack);
+
+            probes.handle(3, running_input(1, false));
+            assert!(probes.is_ready("a"), "its next attempt");
+        }
     }
 
     #[test]

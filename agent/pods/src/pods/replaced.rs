@@ -7,7 +7,9 @@
 use std::collections::BTreeMap;
 
 use agent_cores::pods::fields::{claim_names, termination_grace_seconds};
-use api::{Object, duration};
+use api::stacks::STACK;
+use api::typed::Pod;
+use api::{Object, duration, written};
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 use runtime::Runtime;
@@ -47,7 +49,7 @@ impl Replaced {
         self.lock().remove(uid).is_some()
     }
 
-    /// Whether a replaced pod with this pod's name, or one of its claims, has yet to stop.
+    /// Whether a replaced pod with this pod's name, or one of its volumes, has yet to stop.
     pub fn blocks(&self, pod: &Object) -> bool {
         let claims = claim_names(pod);
         self.lock()
@@ -58,8 +60,15 @@ impl Replaced {
             .any(|replaced_pod| {
                 replaced_pod.name() == pod.name()
                     || claim_names(replaced_pod).iter().any(|claim| claims.contains(claim))
+                    || writes_same_data(replaced_pod, pod)
             })
     }
+}
+
+/// A stack's bind mounts count as volumes.
+fn writes_same_data(replaced_pod: &Object, pod: &Object) -> bool {
+    let mut old_data = written::by(Pod::of(replaced_pod).spec());
+    pod.label(STACK).is_some() && old_data.any(|data| written::includes(Pod::of(pod).spec(), data))
 }
 
 #[cfg(test)]

@@ -38,6 +38,8 @@ pub enum Reason {
     ErrImageNeverPull,
     ErrImagePull,
     ImagePullBackOff,
+    WaitingForWriter,
+    WriterUnreachable,
 }
 
 /// The last failure to start a container.

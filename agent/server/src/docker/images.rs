@@ -6,11 +6,11 @@ use std::time::Duration;
 use ::images::Manifest;
 use agent_cluster::clock;
 use agent_cluster::store::{Attempts, TransactError, TransactionBuilder, get_shared, list_shared};
-use agent_disks::disks::pinned;
+use agent_disks::disks::pinned::{self, User};
 use agent_disks::images;
 use agent_disks::images::{ImageError, Images};
-use agent_objects::objects::references::{self, Reference};
-use agent_objects::objects::{Freshness, Objects, Target, holds, state_conflict, write_error};
+use agent_objects::objects::references::{self, Reference, TEMPLATE_KINDS};
+use agent_objects::objects::{Freshness, Objects, Target, holds, image_pins, state_conflict, write_error};
 use api::errors::ApiError;
 use api::skein_v1::{ImageDetails, RemovedImage};
 use api::typed::Image;
@@ -100,7 +100,7 @@ fn plan_tag(view: &View, from: &str, name: &str) -> Result<(TransactionBuilder, 
 }
 
 /// Removes a name, or with `force` all names of the image whose ID is given. The last name of a container's image is
-/// removed only with `force`, and the image then stays without a tag.
+/// removed only with `force`, and the image then stays without a tag. A revision's image stays so without `force`.
 pub async fn remove(objects: &Objects, name: &str, force: bool) -> Result<RemovedImage, ApiError> {
     transact(objects, |view| {
         let records = images::resolve_argument(view, name).map_err(image_error)?;
@@ -145,19 +145,46 @@ fn plan_removal(
     }
 
     // This removes the image's last name.
-    match holds::container_pods(view).iter().find(|pod| containers::image(pod) == Some(digest)) {
-        None => removal.deleted = Some(digest.into()),
-        Some(user) => {
-            let has_tag = removal.untagged.iter().any(|name| !name.contains('@'));
-            if !force || !has_tag {
-                return Err(in_use_message(name, user, has_tag));
-            }
+    let record = &records[0];
+    let has_tag = removal.untagged.iter().any(|name| !name.contains('@'));
 
-            let (key, record) = pinned::untagged_record(&records[0], &clock::uuid());
-            plan = plan.put(&key, record.to_vec());
+    if let Some(user) = holds::container_pods(view).iter().find(|pod| containers::image(pod) == Some(digest))
+    {
+        if !force || !has_tag {
+            return Err(in_use_message(name, user, has_tag));
         }
+
+        let (key, untagged) = pinned::untagged_record(record, digest, User::Container, &clock::uuid());
+        return Ok((plan.put(&key, untagged.to_vec()), removal));
     }
+
+    let mut pins = image_pins::needed(view);
+    pins.retain(|(pin, _)| images::has_digest(record, &pin.digest));
+
+    if let Some((pin, user)) = pins.first().filter(|_| !force) {
+        if !has_tag {
+            return Err(pinned_message(name, user));
+        }
+
+        let (key, untagged) = pinned::untagged_record(record, &pin.digest, User::Revision, &clock::uuid());
+        return Ok((plan.put(&key, untagged.to_vec()), removal));
+    }
+
+    for (pin, _) in &pins {
+        plan = plan.delete(&pin.key).delete(&holds::key(&pin.digest));
+    }
+
+    removal.deleted = Some(digest.into());
     Ok((plan, removal))
+}
+
+fn pinned_message(image: &str, user: &Object) -> String {
+    format!(
+        "image {image} is kept for {}/{} in namespace {}, and goes with that revision: to remove it now, use --force",
+        user.kind().to_lowercase(),
+        user.name(),
+        user.namespace()
+    )
 }
 
 fn in_use_message(image: &str, pod: &Object, has_tag: bool) -> String {
@@ -179,7 +206,7 @@ struct UnusedImages {
 impl UnusedImages {
     fn find_in(view: &View) -> UnusedImages {
         let mut used_images = BTreeSet::new();
-        for user in references::possible_users(view, None) {
+        for user in TEMPLATE_KINDS.iter().flat_map(|kind| list_shared(view, kind, None)) {
             image::add_used(&user, &mut used_images);
         }
 

@@ -4,9 +4,10 @@
 //! revision. A rollout to the marked set is never rolled back, so one failure causes one rollback. The failure is first
 //! reported in the status, where `kubectl rollout status` and `helm --wait` see it, and the template is restored later.
 
+use api::Object;
 use api::annotations::{ROLLBACK, ROLLED_BACK};
 use api::typed::ConditionStatus::{False, True, Unknown};
-use api::typed::{ConditionStatus, Deployment};
+use api::typed::{ConditionStatus, Deployment, ReplicaSet};
 use jiff::{SignedDuration, Timestamp};
 
 use super::{REVISION, Rollout, Set, status, template_without_hash};
@@ -14,6 +15,7 @@ use crate::cache::PodRef;
 use crate::conditions::{self, Condition};
 use crate::features;
 use crate::pod::container_statuses;
+use crate::revision_images::{self, LAST_IMAGES};
 use crate::step::Step;
 use crate::wrong_clock;
 
@@ -173,9 +175,12 @@ fn report_failure(rollout: &mut Rollout<'_>, current: usize, target: usize) {
 
     let failed_revision = rollout.sets[current].revision();
     let good_revision = rollout.sets[target].revision();
-    let message = &format!(
-        "Rolling back to revision {good_revision}, because revision {failed_revision} failed: {why}"
-    );
+    let mut message =
+        format!("Rolling back to revision {good_revision}, because revision {failed_revision} failed: {why}");
+    for change in image_changes(rollout, &rollout.sets[target].object) {
+        message.push_str(&format!(". After the rollback, {change}"));
+    }
+    let message = &message;
 
     // Clients recognize a failed rollout only by this reason.
     status::set_condition(
@@ -184,6 +189,11 @@ fn report_failure(rollout: &mut Rollout<'_>, current: usize, target: usize) {
     );
     conditions::remove(&mut rollout.object, ROLLED_BACK);
     status::set_condition(rollout, &Condition { name: ROLLED_BACK, status: Unknown, reason, message });
+}
+
+fn image_changes(rollout: &Rollout<'_>, set: &Object) -> Vec<String> {
+    let template = ReplicaSet::of(set).spec().template();
+    revision_images::changes(rollout.cx.view, set.namespace(), template, set.annotation(LAST_IMAGES))
 }
 
 /// Describes a container of the set that keeps crashing.

@@ -17,7 +17,7 @@ use api::typed::{
     CronJob, Job, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodReplacementPolicy, ReplicaSet,
     StatefulSet, Taint, Workload,
 };
-use api::{Object, containers, keys};
+use api::{Object, containers, keys, stacks};
 use raft_store::{Version, View};
 use serde_json::json;
 
@@ -31,6 +31,7 @@ use crate::pod::Tolerance;
 use crate::scheduler::filter::{NodeInfo, tolerates};
 use crate::step::Context;
 use crate::volumes::directory::claim_name;
+pub(super) use owners::Root;
 pub use owners::owner;
 use owners::{Owners, belongs_to};
 
@@ -136,6 +137,10 @@ fn exclusion(state: &impl State, pod: &Object) -> Option<Exclusion> {
         return Some(Exclusion::AnySuccessor);
     }
 
+    if state.version() >= features::LASTING_FENCES && outlives_its_workload(state, pod) {
+        return Some(Exclusion::AnySuccessor);
+    }
+
     let job = owners.controller.as_deref().filter(|_| belongs_to(pod, Job::KIND));
     let awaits_termination =
         job.is_some_and(|job| Job::of(job).spec().pod_replacement_policy() == PodReplacementPolicy::Failed);
@@ -147,6 +152,19 @@ fn promises_single_writer(objects: &impl Objects, pod: &Object, owners: &Owners<
     owners.forbids_concurrent_runs()
         || storage::has_single_pod_claim(objects, pod)
         || (owners.recreates_single_replica() && storage::writes_shared_volume(objects, pod))
+}
+
+/// Whether the pod of a deleted workload must keep its shared volume until it has certainly stopped. The reason for its
+/// fencing went with the workload, but its node's record remains. A stack's next service waits for it in any case.
+fn outlives_its_workload(objects: &impl Objects, pod: &Object) -> bool {
+    let was_fenced = || {
+        let node = objects.object(Node::KIND, "", Pod::of(pod).spec().node_name());
+        node.is_some_and(|node| super::Record::of(&node).contains(pod))
+    };
+
+    matches!(Root::of(objects, pod), Root::Deleted)
+        && storage::writes_shared_volume(objects, pod)
+        && (pod.label(stacks::STACK).is_some() || was_fenced())
 }
 
 /// Whether the pod may be abandoned only after its lease has expired. A Job's last attempt needs none, unless a pod of

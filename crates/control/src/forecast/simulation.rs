@@ -1,4 +1,5 @@
-//! Marks a node as dead in a [`Control`]'s cache, runs the controllers until nothing changes, and restores the cache.
+//! Marks a node as dead or updates a workload in a [`Control`]'s cache, runs the controllers until nothing changes, and
+//! restores the cache.
 //!
 //! Time jumps from timer to timer. The other nodes are ideal: a pod is ready as soon as it is scheduled, and a
 //! terminating one takes its whole grace period. A replicated volume switches its primary at once. The cost depends on what changes, not on the size of the state.
@@ -7,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::Object;
 use api::duration::rfc3339;
+use api::kinds::Kind;
 use api::replication::{ReplicaState, Request};
 use api::typed::ConditionStatus::True;
 use api::typed::{PersistentVolume, Pod, PodPhase, ResourceQuota};
@@ -37,6 +39,14 @@ pub struct Outcome {
     pub displaced: Vec<(Object, String)>,
     /// Pods of the dead node that were not replaced at once, with the reason.
     pub waiting: Vec<(Object, String)>,
+    /// Why owners could not create pods.
+    pub refusals: Vec<String>,
+}
+
+/// What a simulation begins with.
+pub enum Event<'a> {
+    NodeDies(&'a str),
+    WorkloadChanges(&'static Kind, Object),
 }
 
 struct Simulation<'a> {
@@ -53,11 +63,20 @@ struct Simulation<'a> {
     start_seconds: BTreeMap<String, u64>,
     events: BTreeMap<String, String>,
     wait_reasons: BTreeMap<String, String>,
+    refusals: Vec<String>,
     reconciliations: usize,
+    /// The workload whose update is simulated.
+    updated: Option<ObjectKey>,
 }
 
 /// Leaves the cache as it was. `terminating` are the pods that are being deleted already.
-pub fn run(control: &mut Control, view: &View, now: Now, node: &str, terminating: &[ObjectKey]) -> Outcome {
+pub fn run(
+    control: &mut Control,
+    view: &View,
+    now: Now,
+    event: Event<'_>,
+    terminating: &[ObjectKey],
+) -> Outcome {
     control.work_queue = Default::default();
     control.outages = Default::default();
     control.admissions = Default::default();
@@ -73,16 +92,28 @@ pub fn run(control: &mut Control, view: &View, now: Now, node: &str, terminating
         start_seconds: BTreeMap::new(),
         events: BTreeMap::new(),
         wait_reasons: BTreeMap::new(),
+        refusals: Vec::new(),
         reconciliations: 0,
+        updated: None,
     };
 
-    simulation.kill_node(node);
+    let dead_node = match event {
+        Event::NodeDies(name) => {
+            simulation.kill_node(name);
+            Some(name)
+        }
+        Event::WorkloadChanges(kind, workload) => {
+            simulation.update(kind, workload);
+            None
+        }
+    };
+
     // Repeat until the controllers fail to converge, or no node has work and no timer is left.
     while simulation.run_controllers()
         && (simulation.switch_primaries() || simulation.run_nodes() || simulation.advance_clock())
     {}
 
-    let outcome = simulation.outcome(node);
+    let outcome = simulation.outcome(dead_node);
     simulation.restore_cache();
 
     outcome
@@ -114,10 +145,20 @@ impl Simulation<'_> {
         self.apply(step);
     }
 
+    fn update(&mut self, kind: &'static Kind, workload: Object) {
+        let key = ObjectKey::new(kind, workload.namespace(), workload.name());
+        self.updated = Some(key.clone());
+
+        let mut step = Step::default();
+        step.put(key, kind, workload);
+        self.apply(step);
+    }
+
     /// Runs the queued work. Returns whether the controllers converged.
     fn run_controllers(&mut self) -> bool {
         while let Some(work) = self.control.work_queue.queue.pop_first() {
-            if !is_simulated(&work) {
+            let is_update = matches!(&work, Work::Deployment(key) if self.updated.as_ref() == Some(key));
+            if !is_update && !is_simulated(&work) {
                 continue;
             }
 
@@ -144,6 +185,10 @@ impl Simulation<'_> {
 
     fn apply(&mut self, step: Step) {
         for event in step.events {
+            if event.reason == "FailedCreate" {
+                self.refusals.push(event.message.clone());
+            }
+
             let messages = if matches!(event.reason, "NodeNotReady" | "FailedCreate") {
                 &mut self.wait_reasons
             } else {
@@ -268,9 +313,9 @@ impl Simulation<'_> {
         true
     }
 
-    fn outcome(&self, dead_node: &str) -> Outcome {
+    fn outcome(&self, dead_node: Option<&str>) -> Outcome {
         let cache = &self.control.cache;
-        let mut outcome = Outcome::default();
+        let mut outcome = Outcome { refusals: self.refusals.clone(), ..Outcome::default() };
         for (key, original) in &self.originals {
             let current = cache.get(key).filter(|pod| pod.pod.as_ref().is_some_and(|pod| pod.is_active()));
             let current = current.map(|pod| pod.object());
@@ -286,8 +331,8 @@ impl Simulation<'_> {
 
             let Some(original @ Cached { pod: Some(info), .. }) = original else { continue };
             let old = original.object();
-            if info.node == dead_node {
-                let prefix = format!("Node {dead_node} is unreachable. ");
+            if Some(info.node.as_str()) == dead_node {
+                let prefix = format!("Node {} is unreachable. ", info.node);
                 let reason =
                     self.wait_reasons.get(old.uid()).or_else(|| self.wait_reasons.get(old.controller_uid()?));
                 if let Some(reason) = reason {

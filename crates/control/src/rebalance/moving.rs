@@ -139,7 +139,7 @@ impl<'a> Move<'a> {
             return Progress::Released;
         };
 
-        let pending_until = eligibility::probation(set).pending_until(new, info, cx.now);
+        let pending_until = eligibility::probation(set).pending_until(new, info, cx);
         let is_available = is_serving(cx, info) && pending_until.is_none();
         let budgets = || eligibility::budgets(cx, self.old_pod.1);
         let failure = self.failure(cx, owner);

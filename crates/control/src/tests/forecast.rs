@@ -218,3 +218,28 @@ fn preempted_pod_is_reported_as_displaced() {
     assert_eq!(summary(&forecast), ["Deployment/batch 1 0 0 never", "Deployment/important 1 0 1 30"]);
     assert!(forecast.displaced[0].reason.starts_with("Preempted"));
 }
+
+#[test]
+fn update_is_reported_if_it_stops_a_pod_that_cannot_be_replaced() {
+    for (strategy, is_cordoned, is_reported) in
+        [("Recreate", false, false), ("Recreate", true, true), ("RollingUpdate", true, false)]
+    {
+        let mut fixture = Fixture::new(&["a"]);
+        let mut web = deployment("web", 1);
+        web["spec"]["strategy"] = json!({"type": strategy});
+        fixture.create("Deployment", web);
+        fixture.converge();
+        fixture.change("Node", "a", |node| node.set(&["spec", "unschedulable"], json!(is_cordoned)));
+
+        let mut updated = fixture.get("Deployment", "web").unwrap();
+        updated.0["spec"]["template"]["spec"]["containers"][0]["image"] = json!("new");
+        updated.set_annotation(api::annotations::ROLLBACK, "true");
+
+        let obstacle = forecaster(&fixture).update_obstacle(api::typed::Deployment::KIND, updated);
+        assert_eq!(
+            obstacle.is_some_and(|reason| reason.contains("unschedulable")),
+            is_reported,
+            "{strategy}"
+        );
+    }
+}

@@ -240,3 +240,22 @@ fn return_to_an_earlier_template_can_time_out() {
 
     assert_eq!(conditions::get(&web(&fixture), "Progressing").unwrap().reason(), "ProgressDeadlineExceeded");
 }
+
+#[test]
+fn rollback_says_when_its_tag_names_another_image() {
+    for (digest, is_reported) in [("sha256:1", false), ("sha256:2", true)] {
+        let mut fixture = with_running_deployment("Recreate");
+        for pod in fixture.active_pods() {
+            let statuses = json!([{"name": "c", "imageID": "sha256:1"}]);
+            fixture.change("Pod", pod.name(), |pod| pod.set(&["status", "containerStatuses"], statuses));
+        }
+
+        let spec = json!({"reference": "docker.io/library/nginx:1", "digest": digest});
+        fixture.create("Image", json!({"metadata": {"name": "nginx"}, "spec": spec}));
+        deploy(&mut fixture, "bad", true);
+        fixture.advance(40);
+
+        let message = rollback_messages(&fixture)[0];
+        assert_eq!(message.contains("container c starts another image"), is_reported, "{message}");
+    }
+}

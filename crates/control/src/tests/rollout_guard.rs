@@ -4,6 +4,7 @@ use api::Object;
 use serde_json::json;
 
 use super::fixture::{Fixture, deployment};
+use crate::health::{Health, with_health};
 
 /// Twelve replicas, whose first batch of three has been created late in a second.
 fn updating(min_ready_seconds: i64) -> Fixture {
@@ -164,4 +165,25 @@ fn min_ready_seconds_apply_to_every_batch() {
         fixture.advance(1);
         assert_eq!(old_count(&fixture), before - 3);
     }
+}
+
+#[test]
+fn new_pod_on_an_unreachable_node_replaces_no_old_one() {
+    let mut fixture = updating(0);
+    start_pods(&mut fixture);
+
+    let now = fixture.now().wall;
+    let set_health = |fixture: &mut Fixture, health| {
+        for node in ["a", "b", "c"] {
+            fixture.change("Node", node, |node| *node = with_health(node, health, now));
+        }
+    };
+
+    set_health(&mut fixture, Health::AgentDown);
+    fixture.advance(30);
+    assert_eq!(old_count(&fixture), 12);
+
+    set_health(&mut fixture, Health::Healthy);
+    fixture.advance(2);
+    assert_eq!(old_count(&fixture), 9);
 }

@@ -89,6 +89,12 @@ impl Subject<'_> {
             "CreateContainerConfigError" => {
                 configuration::cause(self.reader, self.pod, &self.title(), detail)
             }
+            "WaitingForWriter" => {
+                let health = super::waiting_health(self.reader, self.pod);
+                Cause::new(health, reason, &format!("{} has not started: {detail}", self.title()))
+            }
+            "WriterUnreachable" => Cause::failing(reason, &format!("{} has not started: {detail}", self.title()))
+                .remedy("Bring that node back, or wait until the pod is fenced. If the node is powered off, run 'skein node confirm-dead' with its name"),
             "DeviceUnavailable" => {
                 let node = Pod::of(self.pod).spec().node_name();
                 Cause::failing(
@@ -358,7 +364,12 @@ impl Subject<'_> {
 
         let probe = self.spec.readiness_probe();
         if !probe.exists() {
-            return None;
+            // Only a stack's health check makes a container unready without it.
+            let detail = self.probe_failure("Liveness", started)?;
+            let message = format!("{title} fails its health check, and is being restarted{detail}");
+
+            let remedy = format!("Check its healthcheck, and {}", self.logs_command());
+            return Some(Cause::failing("LivenessProbeFails", &message).remedy(&remedy));
         }
 
         let attempts_seconds = probe.period_seconds().unwrap_or(10) * probe.failure_threshold().unwrap_or(3);

@@ -1,10 +1,12 @@
 //! Decides which images are unused.
 //!
-//! An image is in use if a pod or a workload's template refers to it, or a container is pinned to it.
+//! An image is in use if a pod or a workload's template refers to it, or a container or a stack's revision is
+//! pinned to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::reference::{OWN_REGISTRY, Reference};
+use api::stacks::IMAGE_DIGESTS;
 use api::{Object, containers};
 use serde_json::Value;
 
@@ -16,11 +18,15 @@ pub fn add_used(object: &Object, used: &mut BTreeSet<String>) {
     used.extend(containers::image(object).map(|digest| format!("@{digest}")));
 }
 
-/// Collects the `image` of every container and volume anywhere in a document.
+/// Collects the `image` of every container and volume, and the digests of a stack's template, anywhere in a document.
 fn collect_images(value: &Value, images: &mut BTreeSet<String>) {
     match value {
         Value::Array(items) => items.iter().for_each(|item| collect_images(item, images)),
         Value::Object(fields) => {
+            if let Some(digests) = fields.get(IMAGE_DIGESTS).and_then(Value::as_str) {
+                images.extend(digests.split(',').map(|digest| format!("@{digest}")));
+            }
+
             for (name, value) in fields {
                 let reference =
                     if name == "image" { value.as_str().or(value["reference"].as_str()) } else { None };
@@ -36,7 +42,8 @@ fn collect_images(value: &Value, images: &mut BTreeSet<String>) {
 
 /// The records that may be pruned.
 pub fn unused<'a>(images: &'a [Value], used: &BTreeSet<String>) -> Vec<&'a Value> {
-    let digests: BTreeSet<&str> = used.iter().filter_map(|name| Some(name.split_once('@')?.1)).collect();
+    let digests = used.iter().filter_map(|name| Some(name.split_once('@')?.1));
+    let digests: BTreeSet<&str> = digests.filter(|digest| !digest.is_empty()).collect();
     // Only users delete what they pushed under a tag. Its referrers, such as signatures, are kept with it.
     let is_pushed = |image: &Value| {
         !is_dangling(image) && text(image, "/spec/reference").starts_with(&format!("{OWN_REGISTRY}/"))

@@ -17,7 +17,7 @@ use jiff::Timestamp;
 
 use super::usage::{Usage, Use};
 use crate::images::copies::is_lost;
-use crate::images::origin::{PULLED, Pulled, UNUSED_SINCE};
+use crate::images::origin::{KEPT_FOR_REVISION, PULLED, Pulled, UNUSED_SINCE};
 
 /// Under disk pressure, a pulled image stays this long, so that one that is about to be used is not pulled twice.
 const PRESSURE_SECONDS: u64 = 300;
@@ -46,14 +46,20 @@ pub enum Action {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Cause {
     Rule,
-    Expired { seconds: u64 },
-    Pressure { node: String },
+    /// It outlasted its tag only for a stack's revision.
+    Released,
+    Expired {
+        seconds: u64,
+    },
+    Pressure {
+        node: String,
+    },
 }
 
 impl Cause {
     /// Whether the image's registry must first confirm that it serves the image.
     pub fn needs_source(&self) -> bool {
-        *self != Cause::Rule
+        !matches!(self, Cause::Rule | Cause::Released)
     }
 }
 
@@ -61,6 +67,7 @@ impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Cause::Rule => write!(f, "it exceeds the limits of 'skein cluster image-retention'"),
+            Cause::Released => write!(f, "it has no tag, and the last revision that needed it is gone"),
             Cause::Expired { seconds } => {
                 let time = duration::human(seconds.cast_signed());
                 write!(f, "nothing has used it for {time}, and its registry still serves it")
@@ -97,7 +104,9 @@ impl SteadyClock {
 
 /// Whether [`plan`] may have an action for this image.
 pub fn is_watched(image: &Object, setting: &ImageRetention) -> bool {
-    has_retention(image, setting) || image.annotation(UNUSED_SINCE).is_some()
+    has_retention(image, setting)
+        || image.annotation(UNUSED_SINCE).is_some()
+        || image.annotation_is_true(KEPT_FOR_REVISION)
 }
 
 fn has_retention(image: &Object, setting: &ImageRetention) -> bool {
@@ -125,6 +134,11 @@ pub fn plan(records: &[Arc<Object>], inputs: &Inputs<'_>) -> Vec<Action> {
 
     let mut actions = Vec::new();
     for image in records.iter().filter(|image| is_watched(image, &inputs.setting)) {
+        if image.annotation_is_true(KEPT_FOR_REVISION) && use_of(image) == Use::None {
+            actions.push(Action::Remove(image.clone(), Cause::Released));
+            continue;
+        }
+
         let annotated = annotated(image, use_of(image), inputs);
         if annotated != **image {
             actions.push(Action::Annotate(annotated));

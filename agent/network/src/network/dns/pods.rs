@@ -164,7 +164,7 @@ impl Resolver {
             .map(|link| (link.alias.to_lowercase(), link.container.to_lowercase()))
             .collect();
         if let Some(owner) = Owner::of(pod)
-            && pod.annotation(network::ALIASES).is_some()
+            && network::aliases(pod).any(|alias| alias.starts_with(TASKS_PREFIX))
         {
             links.extend(links_to_own_service(&owner));
         }

@@ -9,17 +9,19 @@ use api::errors::{ApiError, Reason};
 use api::pod_security::{annotated_pin, pins};
 use api::reference::{OWN_REGISTRY, Reference};
 use api::typed::{Image, Pod, PodTemplateSpec, Repository, Secret, ServiceAccount};
-use api::{Object, keys};
+use api::{Object, keys, stacks};
+use control::features;
+use control::revision_images::pinned_digest;
 use futures_util::future::BoxFuture;
 use images::registry::Credential;
 use raft_store::View;
 
 use super::{WriteAttempt, list_shared, may_use};
 use crate::access::{Caller, User};
-use crate::objects::Objects;
 use crate::objects::image_records::{
     UNTAGGED_PREFIX, credentials_of_secret, has_digest, is_open_to, record_by_name,
 };
+use crate::objects::{Objects, holds, image_pins};
 
 /// The number of passwords that one request may have verified, because each takes tens of milliseconds.
 const MAX_PASSWORDS: usize = 8;
@@ -52,6 +54,8 @@ impl Objects {
             new_images.extend(pins(write.new).map(ImageUse::Pin));
             old_images.extend(write.old.into_iter().flat_map(pins).map(ImageUse::Pin));
         }
+
+        new_images.extend(added_stack_digests(write, old, new).map(ImageUse::Pin));
 
         let unauthorized_images = new_images
             .difference(&old_images)
@@ -126,6 +130,25 @@ impl Objects {
 fn image_uses(pod: PodTemplateSpec<'_>) -> BTreeSet<ImageUse<'_>> {
     let names = api::pod_spec::images(pod.spec()).map(ImageUse::Name);
     names.chain(annotated_pin(pod).map(ImageUse::Pin)).collect()
+}
+
+/// The digests of the cluster's images that a write adds to a stack's template. Like a workload's next pod, an update may
+/// use what its names resolve to, and what they are pinned to in an earlier revision.
+fn added_stack_digests<'a>(
+    write: WriteAttempt<'a>,
+    old: Option<PodTemplateSpec<'a>>,
+    new: PodTemplateSpec<'a>,
+) -> impl Iterator<Item = &'a str> {
+    let view = write.view;
+    let mut known: Vec<&str> = old.into_iter().flat_map(stacks::image_digests).collect();
+    for image in old.into_iter().flat_map(image_pins::images) {
+        known.extend(image_pins::listed_digest(view, new, image));
+        known.extend(pinned_digest(view, write.new.namespace(), new, image));
+    }
+
+    let is_checked = view.version() >= features::REVISION_IMAGES;
+    stacks::image_digests(new)
+        .filter(move |digest| is_checked && !known.contains(digest) && holds::record(view, digest).is_some())
 }
 
 /// The repositories that hold an image, of which the user must be able to read one. `None` if anyone may run it.

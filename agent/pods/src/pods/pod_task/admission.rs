@@ -1,23 +1,27 @@
-//! Checks whether a pod may run on this node now: its lease, the pod that it replaces, its devices and its host ports.
+//! Checks whether a pod may run on this node now: its lease, the pods that had its name or volumes, its devices and its host ports.
 //!
 //! `control::fencing` grants the leases, and [`plan`] decides what runs next.
 
 use agent_cluster::clock;
 use agent_cluster::events::Report;
-use agent_cluster::store::read_object;
+use agent_cluster::store::{get_shared, read_object};
 use agent_cores::pods::{fields, plan};
 use agent_network::network::FabricError;
-use api::typed::Pod;
+use api::typed::{Node, Pod};
 use api::{Object, duration, keys};
 use control::fencing;
+use control::fencing::writers::{self, Predecessor};
+use control::health::Health;
 use images::files;
 use jiff::SignedDuration;
+use raft_store::View;
 use runtime::state::{ContainerStatus, PodState};
 use tokio::sync::mpsc;
 use tracing::warn;
 
 use super::{ActionError, PodTask};
 use crate::pods::rejection::{self, Rejection};
+use crate::pods::status::{Reason, Waiting};
 
 impl PodTask {
     /// The object to act on: for a pod that was replaced during a partition, this node's copy until the pod has been removed.
@@ -61,6 +65,28 @@ impl PodTask {
         let is_admitted = self.host.fencing.state.borrow().admitted.contains(pod.uid());
         (is_admitted || !fencing::is_exclusive(&self.cluster.store.view(), pod))
             && !self.shared.replaced.blocks(pod)
+    }
+
+    /// Returns whether a pod that is about to start must wait for an earlier writer, and shows that in its status.
+    pub(super) fn await_predecessor(&mut self, pod: Option<&Object>) -> bool {
+        if self.predecessor_key.take().is_some() {
+            self.waiting.clear();
+        }
+
+        let view = self.cluster.store.view();
+        let Some(pod) = pod else { return false };
+        let Some(predecessor) = writers::predecessor(&view, pod) else { return false };
+
+        let waiting = explain_wait(&view, &predecessor);
+        let spec = Pod::of(pod).spec();
+        for container in spec.init_containers().chain(spec.containers()) {
+            self.waiting.insert(container.name().into(), waiting.clone());
+        }
+
+        // The other pod's node and workload may change too.
+        self.needs_retry = true;
+        self.predecessor_key = Some(keys::object(Pod::KIND, pod.namespace(), predecessor.pod.name()));
+        true
     }
 
     /// Frees the pod's devices once it has stopped permanently. That precedes the status which reports the stop.
@@ -126,5 +152,21 @@ impl PodTask {
         }
 
         Some(Rejection::HostPort { holder: format!("{}/{}", holder.namespace(), holder.name()) })
+    }
+}
+
+fn explain_wait(view: &View, Predecessor { pod, data }: &Predecessor) -> Waiting {
+    let node = Pod::of(pod).spec().node_name();
+    let message = format!("it waits until pod {} has stopped, which may still write to {data}", pod.name());
+
+    let is_unreachable =
+        get_shared(view, Node::KIND, "", node).is_some_and(|node| Health::of(&node) != Health::Healthy);
+    if !is_unreachable {
+        return Waiting { reason: Reason::WaitingForWriter, message };
+    }
+
+    Waiting {
+        reason: Reason::WriterUnreachable,
+        message: format!("{message} on the unreachable node {node}"),
     }
 }

@@ -115,7 +115,8 @@ impl PodTask {
         let leases = self.host.addresses.leases(self.uid.as_str()).into_iter().map(|lease| lease.address);
         let address_claim_keys =
             leases.filter(|address| !self.cluster.network().pod_cidr.contains(*address)).map(fixed::key);
-        self.changes.set_keys(pod_dependencies.keys.into_iter().chain(address_claim_keys));
+        let keys = pod_dependencies.keys.into_iter().chain(self.predecessor_key.clone());
+        self.changes.set_keys(keys.chain(address_claim_keys));
     }
 
     /// Sets the CPU weight of a pod that the first release created with the highest weight, which would

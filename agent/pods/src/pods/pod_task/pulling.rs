@@ -1,6 +1,6 @@
 //! Chooses the image that a container starts from, and the images of its volumes.
 //!
-//! A container created by `skein run` keeps its image. For other pods, the pull policy determines whether to
+//! A container created by `skein run` keeps its image, and so does a stack's revision. For other pods, the pull policy determines whether to
 //! contact the registry, and failed pulls are retried with a back-off.
 
 use std::collections::BTreeMap;
@@ -17,9 +17,9 @@ use agent_disks::images::pulls::PullRequest;
 use agent_disks::images::{ImageError, find, has_digest, is_built_locally, parse_name, platforms, private};
 use agent_objects::objects::holds;
 use agent_objects::objects::image_records::credentials_of_secret;
-use api::typed::{Container, Image, Pod, PullPolicy, Volume};
+use api::typed::{Container, Image, Pod, PodTemplateSpec, PullPolicy, Volume};
 use api::{Object, containers};
-use control::features;
+use control::{features, revision_images};
 use images::Digest;
 use images::registry::Credential;
 use runtime::ids::PodUid;
@@ -190,10 +190,34 @@ impl Puller {
                 }
                 pinned => pinned,
             },
-            None => self.choose_by_policy(pod, name, reference, policy).await,
+            None => self.get_for_revision(pod, name, reference, policy).await,
         };
 
         result.map_err(|error| start_error(name, reference, last_reason, error))
+    }
+
+    /// Gets the image that the pod's revision is pinned to. Without a pin, the name decides.
+    async fn get_for_revision(
+        &mut self,
+        pod: &Object,
+        name: &str,
+        reference: &str,
+        policy: PullPolicy<'_>,
+    ) -> Result<Digest, ImageError> {
+        let view = self.cluster.store.view();
+        let Some(digest) =
+            revision_images::pinned_digest(&view, pod.namespace(), PodTemplateSpec::of(pod), reference)
+        else {
+            return self.choose_by_policy(pod, name, reference, policy).await;
+        };
+
+        match holds::record(&view, digest) {
+            Some(image) if !is_lost(&image) || is_built_locally(&image) => {
+                self.unpack(pod, &image, policy).await
+            }
+            // Its registry may still have it.
+            _ => self.choose_by_policy(pod, name, &digest_reference(reference, digest), policy).await,
+        }
     }
 
     /// The image that a container of `skein run` is pinned to. The runtime's record is newer than the pod's status.

@@ -4,7 +4,10 @@ use std::borrow::Cow;
 
 use api::Object;
 use api::kinds::Kind;
-use api::typed::{ConcurrencyPolicy, CronJob, Deployment, Job, ReplicaSet, StatefulSet, StrategyType};
+use api::typed::{
+    ConcurrencyPolicy, CronJob, DaemonSet, Deployment, Job, ReplicaSet, ReplicationController, StatefulSet,
+    StrategyType,
+};
 
 use super::{Objects, State};
 use crate::features;
@@ -37,6 +40,45 @@ fn controller_of_kind<'a>(
     let owner = objects.object(kind, object.namespace(), reference.name())?;
 
     (owner.uid() == reference.uid()).then_some(owner)
+}
+
+/// The topmost built-in workload above a pod.
+pub(in crate::fencing) enum Root<'a> {
+    None,
+    Present(Cow<'a, Object>),
+    /// It or a workload below it was deleted together with its pods, which may still run.
+    Deleted,
+}
+
+impl<'a> Root<'a> {
+    pub fn of(objects: &'a impl Objects, pod: &Object) -> Root<'a> {
+        let pod_owners =
+            [ReplicaSet::KIND, ReplicationController::KIND, StatefulSet::KIND, DaemonSet::KIND, Job::KIND];
+
+        match Root::directly_above(objects, pod, &pod_owners) {
+            Root::Present(owner) => {
+                match Root::directly_above(objects, &owner, &[Deployment::KIND, CronJob::KIND]) {
+                    Root::None => Root::Present(owner),
+                    root => root,
+                }
+            }
+            root => root,
+        }
+    }
+
+    fn directly_above(objects: &'a impl Objects, object: &Object, kinds: &[&Kind]) -> Root<'a> {
+        let reference = object.meta().owner_references().find(|owner| owner.is_controller());
+        let Some(kind) = kinds.iter().find(|kind| reference.is_some_and(|owner| owner.is(kind))) else {
+            return Root::None;
+        };
+
+        match controller_of_kind(objects, object, kind) {
+            Some(owner) if !owner.is_deleting() || owner.finalizers().contains(&"orphan") => {
+                Root::Present(owner)
+            }
+            _ => Root::Deleted,
+        }
+    }
 }
 
 /// The workloads above a pod. Before cluster version 6, only its controller counts.

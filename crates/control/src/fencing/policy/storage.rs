@@ -1,30 +1,13 @@
 //! Classifies a pod's volumes: those that a replacement on another node would share, and those that it would lack.
 
 use std::borrow::Cow;
-use std::path::Path;
 
-use api::typed::{
-    AccessMode, HostPathType, HostPathVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
-};
+use api::typed::{AccessMode, PersistentVolume, PersistentVolumeClaim, Pod, Volume};
+use api::written::{holds_data, writable_volumes};
 use api::{Object, containers, tmpfs};
 
 use super::Objects;
 use crate::volumes::directory;
-
-/// Host paths that hold no application data, although manifests often mount them without `readOnly`.
-const SYSTEM_PATHS: [&str; 11] = [
-    "/dev",
-    "/etc/localtime",
-    "/etc/timezone",
-    "/lib/modules",
-    "/proc",
-    "/run",
-    "/sys",
-    "/tmp",
-    "/usr/share/zoneinfo",
-    "/var/log",
-    "/var/run",
-];
 
 /// A claim that a pod names, with the volume that it is bound to.
 struct BoundClaim<'a> {
@@ -71,7 +54,7 @@ pub(super) fn has_single_pod_claim(objects: &impl Objects, pod: &Object) -> bool
 
 /// Whether the pod can write to a volume that a pod on another node could use.
 pub(super) fn writes_shared_volume(objects: &impl Objects, pod: &Object) -> bool {
-    writable_volumes(pod).any(|volume| {
+    writable_volumes(Pod::of(pod).spec()).any(|volume| {
         volume.nfs().exists() || BoundClaim::of(objects, pod, volume).is_some_and(|claim| claim.is_shared())
     })
 }
@@ -81,7 +64,7 @@ pub(super) fn writes_shared_volume(objects: &impl Objects, pod: &Object) -> bool
 pub(super) fn writes_node_data(objects: &impl Objects, pod: &Object) -> bool {
     let is_container = pod.annotation_is_true(containers::CONTAINER);
 
-    writable_volumes(pod).any(|volume| {
+    writable_volumes(Pod::of(pod).spec()).any(|volume| {
         if is_container && containers::anonymous_claim(volume.json()).is_some() {
             return true;
         }
@@ -90,25 +73,5 @@ pub(super) fn writes_node_data(objects: &impl Objects, pod: &Object) -> bool {
             Some(claim) => holds_data(PersistentVolume::of(&claim.volume).spec().host_path()),
             None => holds_data(volume.host_path()),
         }
-    })
-}
-
-fn holds_data(source: HostPathVolumeSource<'_>) -> bool {
-    let is_special_file =
-        matches!(source.type_(), HostPathType::Socket | HostPathType::CharDevice | HostPathType::BlockDevice);
-    let is_system_path = SYSTEM_PATHS.iter().any(|path| Path::new(source.path()).starts_with(path));
-
-    source.exists() && !is_special_file && !is_system_path
-}
-
-fn writable_volumes(pod: &Object) -> impl Iterator<Item = Volume<'_>> {
-    let spec = Pod::of(pod).spec();
-
-    spec.volumes().filter(move |volume| {
-        let is_read_only = volume.persistent_volume_claim().read_only() || volume.nfs().read_only();
-        let containers = spec.containers().chain(spec.init_containers());
-        let mut mounts = containers.flat_map(|container| container.volume_mounts());
-
-        !is_read_only && mounts.any(|mount| mount.name() == volume.name() && !mount.read_only())
     })
 }

@@ -206,3 +206,18 @@ fn rule_waits_for_an_hour_after_the_clock_has_jumped() {
     assert_eq!(pass(HOUR - 1, HOUR - 1), NONE);
     assert_eq!(pass(1, 1), ["r.io/app:1"]);
 }
+
+#[test]
+fn image_that_was_kept_for_a_revision_goes_with_its_last_user() {
+    let mut bench = Bench::new(None);
+    let name = format!("docker.io/library/app@sha256:{}", "1".repeat(64));
+    bench.add(&name, "sha256:1", None).set_annotation(KEPT_FOR_REVISION, "true");
+    bench.add("docker.io/library/app:1", "sha256:2", None);
+
+    bench.set_used(&["sha256:1"]);
+    assert_eq!(bench.pass_after(30 * DAY), NONE);
+
+    bench.set_used(&[]);
+    assert_eq!(bench.pass_after(10).len(), 1);
+    assert_eq!(bench.records[0].name(), "docker.io/library/app:1");
+}

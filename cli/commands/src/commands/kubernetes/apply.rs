@@ -11,12 +11,13 @@ use clap::{Args, ValueEnum};
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::files::{Files, Object, Resolver};
+use super::files::{Files, Object, ParsedObject, Resolver};
 use super::{discovery, resources, rollout};
 use crate::client::{Client, ClientError};
 use crate::commands::{CommandError, Scope};
 use crate::output;
 pub use prune::Pruning;
+use prune::{ApplySet, ports};
 pub use server_side::Ownership;
 
 /// Holds the last applied document. This is kubectl's annotation, so both tools can manage the same object.
@@ -135,7 +136,26 @@ impl Apply {
             ));
         }
 
-        let is_dry_run = self.dry_run != "none";
+        let objects = self.pruning.objects(&self.files, &self.more, "apply", &self.scope)?;
+        let Some(set) = self.pruning.open(client, &self.scope, self.is_dry_run()).await? else {
+            return self.apply_all(client, objects, None).await;
+        };
+
+        let lock = set.lock();
+        lock.hold_during(self.apply_all(client, objects, Some(set))).await
+    }
+
+    fn is_dry_run(&self) -> bool {
+        self.dry_run != "none"
+    }
+
+    async fn apply_all(
+        self,
+        client: &Client,
+        objects: Vec<ParsedObject>,
+        mut set: Option<ApplySet<'_>>,
+    ) -> Result<(), CommandError> {
+        let is_dry_run = self.is_dry_run();
         let mut applier = Applier {
             validate: self.validate,
             is_dry_run,
@@ -145,10 +165,8 @@ impl Apply {
         let note = if is_dry_run { " (dry run)" } else { "" };
         let mut all_applied = true;
         let mut guarded_deployments = Vec::new();
+        let mut blocked_services = Vec::new();
         let mut resolver = Resolver::new(client, &self.scope, is_dry_run);
-
-        let objects = self.pruning.objects(&self.files, &self.more, "apply", &self.scope)?;
-        let mut set = self.pruning.open(client, &self.scope, is_dry_run).await?;
 
         // As with kubectl, an object that fails to apply does not affect the others.
         for object in objects {
@@ -181,6 +199,9 @@ impl Apply {
                     }
                 }
                 Err(error) if error.is_unreachable() => return Err(error.into()),
+                Err(error) if set.is_some() && ports::is_conflict(&object, &error) => {
+                    blocked_services.push((object, error));
+                }
                 Err(error) => {
                     output::error(&format!("{}: {error}", object.source));
                     all_applied = false;
@@ -194,6 +215,11 @@ impl Apply {
 
         // A Deployment that was rolled back may still use the objects that would be pruned.
         let rolled_out = is_dry_run || await_rollouts(client, guarded_deployments).await;
+        if let Some(set) = &mut set {
+            all_applied &=
+                set.take_over_ports(&mut applier, blocked_services, all_applied && rolled_out).await?;
+        }
+
         let consequence = if set.is_some() { ", so nothing was pruned" } else { "" };
         if !all_applied {
             return Err(CommandError::Failed(format!("some resources could not be applied{consequence}")));
@@ -261,6 +287,14 @@ pub struct Applied {
 
 impl Applied {
     pub fn outcome(&self) -> &'static str {
+        match &self.before {
+            None => "created",
+            Some(_) if self.is_unchanged() => "unchanged",
+            Some(_) => "configured",
+        }
+    }
+
+    pub fn is_unchanged(&self) -> bool {
         // Controllers may update the status in between, and a dry run creates no new resource version.
         let desired = |object: &Value| {
             let mut object = object.clone();
@@ -270,11 +304,7 @@ impl Applied {
             object
         };
 
-        match &self.before {
-            None => "created",
-            Some(before) if desired(before) == desired(&self.after) => "unchanged",
-            Some(_) => "configured",
-        }
+        self.before.as_ref().is_some_and(|before| desired(before) == desired(&self.after))
     }
 }
 
@@ -290,6 +320,15 @@ impl Applier {
             is_dry_run: true,
             ownership: Ownership::default(),
             namespaces: Vec::new(),
+        }
+    }
+
+    fn as_dry_run(&self) -> Applier {
+        Applier {
+            validate: self.validate,
+            is_dry_run: true,
+            ownership: self.ownership.clone(),
+            namespaces: self.namespaces.clone(),
         }
     }
 

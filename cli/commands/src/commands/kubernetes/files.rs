@@ -34,7 +34,7 @@ pub struct Files {
 }
 
 /// An object read from a manifest.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Object {
     /// The file and the position in it.
     pub source: String,

@@ -149,7 +149,22 @@ impl Workload {
     async fn patch(&self, client: &Client, format: &str, patch: &Value) -> Result<(), CommandError> {
         let path = self.path();
         let media = format!("application/{format}+json");
-        client.request_json(Method::PATCH, &path, &media, patch.to_string().into_bytes()).await?;
+        self.send(client, &path, &media, patch).await
+    }
+
+    async fn send(
+        &self,
+        client: &Client,
+        path: &str,
+        media: &str,
+        patch: &Value,
+    ) -> Result<(), CommandError> {
+        let response =
+            client.request_json(Method::PATCH, path, media, patch.to_string().into_bytes()).await?;
+        for warning in response.warnings.iter() {
+            output::warn(warning);
+        }
+
         Ok(())
     }
 
@@ -187,8 +202,8 @@ impl Workload {
             path = format!("{path}?fieldManager={}", escape(&rollback_manager(stacks::FIELD_MANAGER)));
         }
 
-        let patch = versions::rollback_patch(&self.object, version).to_string();
-        client.request_json(Method::PATCH, &path, "application/json-patch+json", patch.into_bytes()).await?;
+        let patch = versions::rollback_patch(&self.object, version);
+        self.send(client, &path, "application/json-patch+json", &patch).await?;
         println!("{} rolled back", self.title());
         Ok(())
     }

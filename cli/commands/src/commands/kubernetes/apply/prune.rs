@@ -3,9 +3,13 @@
 //! The parent lists an object's kind and namespace before the object is written, and until it has been deleted. So the
 //! next run finds everything that an interrupted one left behind.
 
+mod lock;
 mod parent;
 mod plan;
+pub mod ports;
 mod related;
+
+use std::sync::Arc;
 
 use api::kinds::{self, Kind};
 use api::names::{self, NameForm};
@@ -21,6 +25,7 @@ use crate::commands::kubernetes::files::{Files, Object, ParsedObject};
 use crate::commands::kubernetes::resources;
 use crate::commands::{CommandError, Scope};
 use crate::output;
+use lock::Lock;
 use parent::{Inventory, Parent};
 use plan::{Live, Plan, Rules};
 
@@ -76,8 +81,16 @@ impl Pruning {
     ) -> Result<Option<ApplySet<'a>>, CommandError> {
         let Some(reference) = &self.applyset else { return Ok(None) };
         let parent = Parent::open(client, reference, &scope.namespace, is_dry_run).await?;
+        let lock = Arc::new(Lock::new(client, &parent.live));
 
-        Ok(Some(ApplySet { client, parent, applied: Vec::new(), prunes_data: self.prune_data, is_dry_run }))
+        Ok(Some(ApplySet {
+            client,
+            parent,
+            lock,
+            applied: Vec::new(),
+            prunes_data: self.prune_data,
+            is_dry_run,
+        }))
     }
 }
 
@@ -85,12 +98,29 @@ impl Pruning {
 pub struct ApplySet<'a> {
     client: &'a Client,
     parent: Parent,
+    lock: Arc<Lock>,
     applied: Vec<Live>,
     prunes_data: bool,
     is_dry_run: bool,
 }
 
 impl ApplySet<'_> {
+    /// The set takes this lock before its first member is applied, except in a dry run.
+    pub fn lock(&self) -> Arc<Lock> {
+        self.lock.clone()
+    }
+
+    /// Waits for another command that applies this set, which may have changed the inventory.
+    async fn acquire_lock(&mut self) -> Result<(), CommandError> {
+        if self.is_dry_run || self.lock.is_acquired() {
+            return Ok(());
+        }
+
+        self.parent.create_if_missing(self.client).await?;
+        self.lock.acquire().await?;
+        self.parent.reload(self.client).await
+    }
+
     /// Makes an object a member. Call it before the object is applied, and end the command if it fails.
     pub async fn add(&mut self, object: &mut Object) -> Result<(), CommandError> {
         let result = self.label_and_record(object).await;
@@ -107,6 +137,8 @@ impl ApplySet<'_> {
         if object.kind == Namespace::KIND && object.name == self.parent.live.object.namespace() {
             return Ok(());
         }
+
+        self.acquire_lock().await?;
 
         let mut inventory = self.parent.inventory.clone();
         inventory.add(object.kind, &object.namespace);
@@ -215,6 +247,8 @@ impl ApplySet<'_> {
 
     /// Deletes an object, unless it has been replaced or has left the set since it was listed.
     async fn delete(&self, live: &Live) -> Result<(), CommandError> {
+        self.lock.renew().await?;
+
         let path = live.path();
         for _ in 0..WRITE_ATTEMPTS {
             let Some(current) = get_if_exists(self.client, &path).await? else { return Ok(()) };

@@ -11,7 +11,7 @@ use crate::client::{ApiResponse, Client, ClientError, escape};
 
 const MIGRATION_ATTEMPTS: usize = 5;
 
-#[derive(Debug, Args, Default, PartialEq)]
+#[derive(Debug, Clone, Args, Default, PartialEq)]
 pub struct Ownership {
     /// Let the cluster merge the manifests and track who owns each field.
     #[arg(long)]

@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 
 use super::plan::Live;
 use super::{WRITE_ATTEMPTS, get_if_exists};
-use crate::client::Client;
+use crate::client::{Client, ClientError};
 use crate::commands::CommandError;
 use crate::commands::kubernetes::resources;
 
@@ -23,6 +23,7 @@ const PARENT_TYPE_LABEL: &str = "applyset.kubernetes.io/is-parent-type";
 const TOOLING_ANNOTATION: &str = "applyset.kubernetes.io/tooling";
 pub const KINDS_ANNOTATION: &str = "applyset.kubernetes.io/contains-group-kinds";
 const NAMESPACES_ANNOTATION: &str = "applyset.kubernetes.io/additional-namespaces";
+pub const FIELD_MANAGER: &str = "skein-applyset";
 const TOOLING: &str = concat!("skein/v", env!("CARGO_PKG_VERSION"));
 
 /// Where members may be.
@@ -173,6 +174,36 @@ impl Parent {
         json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": metadata})
     }
 
+    /// Gives the lock a place.
+    pub async fn create_if_missing(&self, client: &Client) -> Result<(), CommandError> {
+        if !self.live.object.uid().is_empty() {
+            return Ok(());
+        }
+
+        let path = self.live.kind.path(Some(self.live.object.namespace()));
+        let path = format!("{path}?fieldManager={FIELD_MANAGER}");
+        let body = self.document(&self.inventory).to_string();
+
+        match client.request_json(Method::POST, &path, "application/json", body.into()).await {
+            Err(error) if error.code() != Some(409) => Err(self.write_error(&error)),
+            _ => Ok(()),
+        }
+    }
+
+    pub async fn reload(&mut self, client: &Client) -> Result<(), CommandError> {
+        let stored = get_if_exists(client, &self.live.path()).await?;
+        self.inventory = self.read(stored.as_ref())?;
+
+        if let Some(object) = stored {
+            self.live.object = object;
+        }
+        Ok(())
+    }
+
+    fn write_error(&self, error: &ClientError) -> CommandError {
+        CommandError::Failed(format!("cannot record the set in {}: {error}", self.live))
+    }
+
     /// Fails if another command has changed the inventory. Returns the stored parent.
     pub async fn confirm(&self, client: &Client) -> Result<Option<Object>, CommandError> {
         let stored = get_if_exists(client, &self.live.path()).await?;
@@ -207,16 +238,11 @@ impl Parent {
                 ),
             };
 
-            let path = format!("{path}?fieldManager=skein-applyset");
+            let path = format!("{path}?fieldManager={FIELD_MANAGER}");
             match client.request_json(method, &path, media_type, body.to_string().into()).await {
                 Ok(_) => return Ok(()),
                 Err(error) if error.code() == Some(409) => {}
-                Err(error) => {
-                    return Err(CommandError::Failed(format!(
-                        "cannot record the set in {}: {error}",
-                        self.live
-                    )));
-                }
+                Err(error) => return Err(self.write_error(&error)),
             }
         }
 

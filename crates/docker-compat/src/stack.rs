@@ -5,6 +5,7 @@
 
 mod build;
 pub mod directories;
+mod file_versions;
 mod files;
 mod groups;
 mod health;
@@ -26,20 +27,21 @@ mod workload;
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::Object;
-use api::stacks::FILE_VERSIONS;
+use api::containers::sandbox::Sandbox;
+use api::network::DEFAULT;
+use api::stacks::TASKS_PREFIX;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 pub use api::stacks::{SERVICE, STACK};
-pub use build::Build;
+pub use build::{Build, build_order};
+pub use file_versions::Versions;
 pub use files::Source;
 use keys::Keys;
 pub use placement::required_node;
 use survival::Tie;
 
-/// The digest of a pod's image. It is in the template so that a new image under the same name replaces the pods.
-const IMAGE_DIGEST: &str = "skein.dev/stack-image";
-/// The same for the templates of the services that it is restarted with.
+/// The digests of the templates of the services that a pod is restarted with, so that their changes replace it.
 const DEPENDENCY_VERSIONS: &str = "skein.dev/stack-dependencies";
 
 /// What the translation needs to know besides the project.
@@ -82,8 +84,7 @@ pub struct Service {
     pub name: String,
     pub image: String,
     pub build: Option<Build>,
-    /// `always`, `missing` or `never`.
-    pub pull: &'static str,
+    pub pull: PullPolicy,
     pub dependencies: Vec<Dependency>,
     /// A Deployment, DaemonSet or Job.
     pub workload: Object,
@@ -94,6 +95,24 @@ pub struct Service {
     names_its_node: bool,
     /// The mount points of its anonymous volumes.
     temporary_paths: Vec<String>,
+}
+
+/// A service's `pull_policy`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PullPolicy {
+    Always,
+    Missing,
+    Never,
+}
+
+impl PullPolicy {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            PullPolicy::Always => "always",
+            PullPolicy::Missing => "missing",
+            PullPolicy::Never => "never",
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -135,13 +154,13 @@ impl Stack {
         self.shared.iter().chain(&self.files).chain(services)
     }
 
-    /// Makes the pod templates depend on what else must replace their pods: the versions of the `stored` Secrets and
+    /// Makes the pod templates depend on what else must replace their pods: the versions of the Secrets and
     /// ConfigMaps that they mount, and the services that they are restarted with.
-    pub fn record_versions(&mut self, stored: &[Object]) {
+    pub fn record_versions(&mut self, versions: &Versions<'_>) {
         // Dependencies come first, so their templates are final when they are read.
         let mut templates: BTreeMap<String, String> = BTreeMap::new();
         for service in &mut self.services {
-            service.record_file_versions(stored);
+            versions.record(&mut service.workload);
 
             let dependencies = service.dependencies.iter().filter(|dependency| dependency.restarts);
             let versions: Vec<&str> = dependencies
@@ -156,22 +175,23 @@ impl Stack {
             templates.insert(service.name.clone(), digest(&template.to_string()));
         }
     }
-}
 
-impl Service {
-    /// Records which versions of the `stored` Secrets and ConfigMaps its pods mount. A hash would let readers of the
-    /// pod guess a secret.
-    fn record_file_versions(&mut self, stored: &[Object]) {
-        let sources = [("Secret", "/secret/secretName"), ("ConfigMap", "/configMap/name")];
-        let versions = self.workload.list("/spec/template/spec/volumes").iter().flat_map(|volume| {
-            sources.into_iter().filter_map(|(kind, pointer)| {
-                find(stored, kind, volume.pointer(pointer)?.as_str()?)?.resource_version()
-            })
-        });
+    /// Removes the names `tasks.SERVICE` in the default network, where a name with a dot needs a permission.
+    pub fn omit_task_names(&mut self) {
+        for service in &mut self.services {
+            let mut pod = Object(service.workload.0["spec"]["template"].clone());
+            let sandbox = Sandbox::of(&pod).unwrap_or_default();
+            let mut endpoints = sandbox.endpoints(&pod, "");
+            if endpoints.iter().all(|endpoint| endpoint.network != DEFAULT) {
+                continue;
+            }
 
-        let versions = versions.collect::<Vec<_>>().join(",");
-        if !versions.is_empty() {
-            self.workload.0["spec"]["template"]["metadata"]["annotations"][FILE_VERSIONS] = json!(versions);
+            for endpoint in endpoints.iter_mut().filter(|endpoint| endpoint.network == DEFAULT) {
+                endpoint.aliases.retain(|alias| !alias.starts_with(TASKS_PREFIX));
+            }
+
+            sandbox.store_with(&mut pod, Some(endpoints));
+            service.workload.0["spec"]["template"] = pod.0;
         }
     }
 }
@@ -239,6 +259,7 @@ pub fn translate(mut project: Value, context: &Context<'_>) -> Result<Stack, Str
         services.push(service);
     }
 
+    build::resolve_contexts(&mut services)?;
     stack.joined = joining::merge(&joins, &mut services, &project)?;
     ports::check_unique(&services)?;
     ports::warn_about_sources(&services, &project);
@@ -264,9 +285,9 @@ impl Draft<'_> {
             .unwrap_or_else(|| format!("{}-{}", self.context.name, object_name(self.name)));
         let build = build::translate(&mut self, &image);
         let pull = match self.keys.peek("pull_policy").as_str() {
-            Some("always") => "always",
-            Some("never") => "never",
-            _ => "missing",
+            Some("always") => PullPolicy::Always,
+            Some("never") => PullPolicy::Never,
+            _ => PullPolicy::Missing,
         };
 
         self.keys.take_if_one_of("pull_policy", &["always", "never", "missing", "if_not_present", "build"]);

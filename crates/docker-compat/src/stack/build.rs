@@ -1,16 +1,21 @@
 //! Translates a service's `build` into the arguments of `skein build`.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use api::skein_v1::BuildPlatform;
+use api::skein_v1::{BuildPlatform, IMAGE_CONTEXT_PREFIX};
 
-use super::Draft;
+use super::{Draft, Service};
+
+const SERVICE_CONTEXT: &str = "service:";
 
 #[derive(Debug)]
 pub struct Build {
     pub arguments: Vec<String>,
     /// The text of the Dockerfile, if it is inline. The arguments then name none.
     pub dockerfile: Option<String>,
+    /// The name of each context that is another service's image, with that service.
+    service_contexts: Vec<(String, String)>,
 }
 
 pub(super) fn translate(draft: &mut Draft<'_>, image: &str) -> Option<Build> {
@@ -45,8 +50,15 @@ pub(super) fn translate(draft: &mut Draft<'_>, image: &str) -> Option<Build> {
         arguments.extend(keys.take_texts(key).iter().map(|value| format!("--{flag}={value}")));
     }
 
-    for (key, flag) in [("args", "build-arg"), ("labels", "label"), ("additional_contexts", "build-context")]
-    {
+    let mut service_contexts = Vec::new();
+    for (name, source) in keys.take_pairs("additional_contexts") {
+        match source.strip_prefix(SERVICE_CONTEXT) {
+            Some(service) => service_contexts.push((name, service.into())),
+            None => arguments.push(format!("--build-context={name}={source}")),
+        }
+    }
+
+    for (key, flag) in [("args", "build-arg"), ("labels", "label")] {
         arguments.extend(keys.take_pairs(key).iter().map(|(name, value)| format!("--{flag}={name}={value}")));
     }
 
@@ -78,5 +90,48 @@ pub(super) fn translate(draft: &mut Draft<'_>, image: &str) -> Option<Build> {
     }
 
     arguments.extend(["--".into(), context]);
-    Some(Build { arguments, dockerfile })
+    Some(Build { arguments, dockerfile, service_contexts })
+}
+
+/// Gives each context that names a service that service's image.
+pub(super) fn resolve_contexts(services: &mut [Service]) -> Result<(), String> {
+    let images: BTreeMap<String, String> =
+        services.iter().map(|service| (service.name.clone(), service.image.clone())).collect();
+
+    for service in services {
+        let Some(build) = &mut service.build else { continue };
+
+        for (name, other) in &build.service_contexts {
+            let image = images.get(other).ok_or(format!(
+                "service {}: its build context {name} is the service {other}, which is not defined: check its name and profiles",
+                service.name
+            ))?;
+            build.arguments.insert(0, format!("--build-context={name}={IMAGE_CONTEXT_PREFIX}{image}"));
+        }
+    }
+
+    Ok(())
+}
+
+/// The services that have a build, each after those that it uses as contexts.
+pub fn build_order(services: &[Service]) -> Result<Vec<(&str, &Build)>, String> {
+    let mut remaining: Vec<(&str, &Build)> = services
+        .iter()
+        .filter_map(|service| Some((service.name.as_str(), service.build.as_ref()?)))
+        .collect();
+
+    let mut ordered = Vec::new();
+    while !remaining.is_empty() {
+        let names: Vec<&str> = remaining.iter().map(|(name, _)| *name).collect();
+        let is_ready = |(_, build): &(&str, &Build)| {
+            build.service_contexts.iter().all(|(_, other)| !names.contains(&other.as_str()))
+        };
+
+        let Some(index) = remaining.iter().position(is_ready) else {
+            return Err(format!("additional_contexts has a cycle among {}", names.join(", ")));
+        };
+        ordered.push(remaining.remove(index));
+    }
+
+    Ok(ordered)
 }

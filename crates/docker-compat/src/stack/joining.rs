@@ -8,14 +8,14 @@ use api::Object;
 use api::containers::process::{PROCESS, Process};
 use api::containers::sandbox::{SANDBOX, Sandbox};
 use api::containers::{FILLED, PIDS_LIMIT, TMPFS, USER};
-use api::stacks::PER_NODE_CLAIMS;
 use api::stacks::task::{Joined, TASK, Task};
+use api::stacks::{IMAGE_DIGESTS, PER_NODE_CLAIMS};
 use api::typed::Pod;
 use serde_json::{Value, json};
 
 use super::keys::Keys;
 use super::templates::replicas_of;
-use super::{Condition, IMAGE_DIGEST, Service, placement};
+use super::{Condition, Service, placement};
 
 /// The keys that describe the network, or the pod as a whole.
 const HOST_KEYS: [&str; 11] = [
@@ -273,7 +273,7 @@ fn merge_metadata(pod: &mut Object, other: &Object, volume_prefix: &str) {
         let prefix = match key {
             USER | PROCESS | TASK | SANDBOX | PIDS_LIMIT => continue,
             FILLED | TMPFS => volume_prefix,
-            IMAGE_DIGEST | PER_NODE_CLAIMS => "",
+            IMAGE_DIGESTS | PER_NODE_CLAIMS => "",
             _ if pod.annotation(key).is_some() => continue,
             _ => "",
         };

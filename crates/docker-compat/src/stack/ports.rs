@@ -128,13 +128,22 @@ pub(super) fn check_unique(services: &[Service]) -> Result<(), String> {
     let mut owners = BTreeMap::new();
     for service in services {
         let ports = service.published.iter().flat_map(|published| published.list("/spec/ports"));
-        for port in ports.filter_map(|port| port["nodePort"].as_i64()) {
-            if let Some(other) = owners.insert(port, &service.name).filter(|other| **other != service.name) {
-                return Err(format!(
-                    "the services {other} and {} both publish port {port}: change one",
-                    service.name
-                ));
+        for port in ports {
+            let Some(number) = port["nodePort"].as_i64() else { continue };
+            let (other, protocol) = *owners.entry(number).or_insert((&service.name, &port["protocol"]));
+            if *other == service.name {
+                continue;
             }
+
+            let remedy = if *protocol == port["protocol"] {
+                "change one"
+            } else {
+                "a port on all nodes belongs to one service, for both TCP and UDP. Change one, publish one with 'mode: host', or give one 'network_mode: service:NAME' and move its ports to the other"
+            };
+            return Err(format!(
+                "the services {other} and {} both publish port {number}: {remedy}",
+                service.name
+            ));
         }
     }
 

@@ -4,7 +4,7 @@ use api::Object;
 use api::containers::process::Process;
 use api::containers::sandbox::{Endpoint, Link, Sandbox};
 use api::containers::{CONTAINER, anonymous_claim};
-use api::stacks::{TASKS_PREFIX, qualified_name};
+use api::stacks::{IMAGE_DIGESTS, TASKS_PREFIX, qualified_name};
 use bollard_stubs::models::{
     ContainerCreateBody, DeviceMapping, DeviceRequest, HealthConfig, HostConfig, HostConfigLogConfig, Mount,
     MountBindOptions, MountTmpfsOptions, MountType, MountVolumeOptions, PortMap, ResourcesUlimits,
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::keys::Keys;
 use super::survival::Tie;
-use super::{Draft, IMAGE_DIGEST, object_name, templates};
+use super::{Draft, object_name, templates};
 use crate::create;
 
 const DOCKER_SOCKETS: [&str; 2] = ["/run/docker.sock", "/var/run/docker.sock"];
@@ -64,7 +64,7 @@ pub(super) fn pod(draft: &mut Draft<'_>, image: &str, ports: PortMap) -> Result<
     pod.edit_meta().annotations().key(CONTAINER).remove();
 
     if !digest.is_empty() {
-        pod.set_annotation(IMAGE_DIGEST, &digest);
+        pod.set_annotation(IMAGE_DIGESTS, &digest);
     }
 
     let container = &mut pod.0["spec"]["containers"][0];

@@ -1,5 +1,6 @@
 //! Tests the translation of projects, written as Compose prints them.
 
+mod builds;
 mod directories;
 mod failover;
 mod replicas;

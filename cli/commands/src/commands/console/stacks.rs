@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::client::Client;
 use crate::commands::CommandError;
 use crate::commands::docker::stack::Stack;
-use crate::commands::docker::stack::deploy::Deploy;
-use crate::commands::docker::stack::upload::Upload;
+use crate::commands::docker::stack::deploy::{ConsoleInput, Deploy};
 use crate::output::capture::Transcript;
 
 #[derive(Parser)]
@@ -31,26 +30,36 @@ pub struct DeployRequest {
     /// Lines of `NAME=VALUE`.
     variables: String,
     is_dry_run: bool,
+    /// The services that the user has agreed to delete.
+    confirmed_deletions: Option<Vec<String>>,
 }
 
 #[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct DeployReport {
     /// What the command has printed. After an error, they show what it had already changed.
     lines: Vec<String>,
     error: Option<String>,
+    /// Those that the file no longer has.
+    deleted_services: Vec<String>,
 }
 
 pub async fn deploy(client: &Client, namespace: &str, request: &DeployRequest) -> DeployReport {
     let work = async {
         let command = parse_deploy(namespace, request).map_err(CommandError::InvalidValue)?;
-        let upload = Upload::new(&request.text, &request.variables)?;
-        command.run_upload(client, &upload).await
+        let input = ConsoleInput {
+            text: &request.text,
+            variables: &request.variables,
+            confirmed_deletions: request.confirmed_deletions.as_deref(),
+        };
+        command.run_upload(client, input).await
     };
 
     let transcript = Transcript::default();
     let result = transcript.record(work).await;
 
-    DeployReport { lines: transcript.lines(), error: result.err().map(|error| error.to_string()) }
+    let error = result.as_ref().err().map(ToString::to_string);
+    DeployReport { lines: transcript.lines(), error, deleted_services: result.unwrap_or_default() }
 }
 
 fn parse_deploy(namespace: &str, request: &DeployRequest) -> Result<Deploy, String> {

@@ -2,6 +2,7 @@
 
 mod continuity;
 pub mod deploy;
+mod images;
 mod logs;
 mod nodes;
 mod project;
@@ -15,7 +16,7 @@ use std::collections::BTreeMap;
 use api::Object;
 use api::kinds::Kind;
 use api::skein_v1::Endpoint;
-use api::stacks::task;
+use api::stacks::{qualified_name, task};
 use api::typed::{
     ConfigMap, DaemonSet, Deployment, Job, Network, PersistentVolumeClaim, Pod, Secret, Service,
 };
@@ -172,6 +173,24 @@ async fn list(
 fn not_found(namespace: &str, stack: &str) -> CommandError {
     let scope = namespace_flag(namespace);
     CommandError::NotFound(format!("stack {stack} not found: list stacks with 'skein stack ls{scope}'"))
+}
+
+/// The stack and the service that Swarm's name of a service, `STACK_SERVICE`, stands for.
+async fn resolve_qualified_name(
+    client: &Client,
+    namespace: &str,
+    name: &str,
+) -> Result<Option<(String, String)>, CommandError> {
+    for workload in list(client, &WORKLOAD_KINDS, namespace, Some(STACK)).await? {
+        let stack = workload.label(STACK).unwrap_or_default();
+        if let Some(service) =
+            task::services(&workload).into_iter().find(|service| qualified_name(stack, service) == name)
+        {
+            return Ok(Some((stack.into(), service)));
+        }
+    }
+
+    Ok(None)
 }
 
 fn kind_of(object: &Object) -> Result<&'static Kind, CommandError> {

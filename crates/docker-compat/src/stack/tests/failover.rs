@@ -63,7 +63,7 @@ fn restart_follows_a_dependency_and_its_dependencies() {
             "db": {"environment": {"V": version}}, "app": after("db", true), "front": after("app", true), "other": after("db", false),
         });
         let mut stack = translate_on(None, project_of(services)).unwrap();
-        stack.record_versions(&[]);
+        stack.record_versions(&Versions { before: &[], changed: &[] });
         stack
     };
 

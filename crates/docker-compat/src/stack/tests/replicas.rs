@@ -141,7 +141,7 @@ fn a_service_joins_the_pods_whose_network_it_shares() {
 fn a_file_is_copied_before_it_changes_and_kept_while_a_revision_needs_it() {
     let mut stack = stack(json!({"secrets": [{"source": "token"}]}));
     let mut stored = vec![stack.files[0].clone().with_resource_version(7)];
-    stack.record_versions(&stored);
+    stack.record_versions(&Versions { before: &stored, changed: &[] });
 
     let revisions = [stack.services[0].workload.clone()];
     assert_eq!(history::plan(&stack, &stored, &revisions), history::Plan::default());

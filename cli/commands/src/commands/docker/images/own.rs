@@ -10,13 +10,23 @@ use crate::commands::docker::operations::call_endpoint;
 /// Whether the user has a permission for a resource of the group `skein.dev`, in the whole cluster. Asking first keeps
 /// denials out of the audit log.
 pub async fn is_allowed(client: &Client, verb: &str, resource: &str) -> Result<bool, CommandError> {
+    is_allowed_for(client, verb, resource, "").await
+}
+
+/// Like [`is_allowed`], for the object with this name.
+pub async fn is_allowed_for(
+    client: &Client,
+    verb: &str,
+    resource: &str,
+    name: &str,
+) -> Result<bool, CommandError> {
     if !client.is_remote() {
         return Ok(true);
     }
 
     let review = json!({
         "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
-        "spec": {"resourceAttributes": {"verb": verb, "group": "skein.dev", "resource": resource}},
+        "spec": {"resourceAttributes": {"verb": verb, "group": "skein.dev", "resource": resource, "name": name}},
     });
     let review: Value =
         client.post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review).await?;

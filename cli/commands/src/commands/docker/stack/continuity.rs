@@ -15,12 +15,21 @@ use crate::output;
 
 /// The cluster version of 0.4.0.
 const IDENTITY_VERSION: u32 = 7;
+/// That of 0.5.0.
+const PINNING_VERSION: u32 = 8;
 
 impl DeployedStack<'_> {
     pub async fn keep_identities(self, stack: &mut Stack, existing: &[Object]) -> Result<(), CommandError> {
         let status: Option<ClusterStatus<Value>> =
             if_allowed(self.client.fetch(&Endpoint::ClusterStatus.path()).await)?;
-        let is_upgraded = status.is_none_or(|status| status.version.cluster >= IDENTITY_VERSION);
+        let version = status.map_or(u32::MAX, |status| status.version.cluster);
+        if version < PINNING_VERSION {
+            stack.warnings.push(
+                "until every node runs skein 0.5.0, a rollback keeps the image that a tag names now, and a renamed service may start before the old one has stopped: run 'skein upgrade'".into(),
+            );
+        }
+
+        let is_upgraded = version >= IDENTITY_VERSION;
         let pods = if_allowed(self.list_owned(&[Pod::KIND]).await)?.unwrap_or_default();
 
         stack.keep_identities(existing, &pods, is_upgraded).map_err(CommandError::Failed)

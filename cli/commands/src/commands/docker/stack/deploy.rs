@@ -1,40 +1,38 @@
 //! `skein stack deploy`: applies a project's objects in the order of `depends_on`, and deletes those that left it.
 
 mod directories;
+mod objects;
+mod plan;
+mod review;
+mod source;
 mod tenant;
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use api::Object;
 use api::replication;
 use api::skein_v1::{ClusterStatus, Endpoint};
-use api::stacks::FIELD_MANAGER;
-use api::typed::{
-    ConfigMap, Network, PersistentVolume, PersistentVolumeClaim, Secret, Service, StorageClass,
-};
+use api::typed::{ConfigMap, Network, PersistentVolume, PersistentVolumeClaim, Secret, StorageClass};
 use clap::Args;
 use docker_compat::driver::{self, Driver};
 use docker_compat::size;
-use docker_compat::stack::{self, Context, STACK, Source, Stack, find};
-use hyper::Method;
+use docker_compat::stack::{self, Context, Source, Stack, Versions, find};
 use serde_json::{Value, json};
 
-use super::project::{self, Project};
+use super::images::{Images, Provider, Resolve};
+use super::project::{Project, Variables};
 use super::upload::Upload;
-use super::{
-    DeployedStack, FILE_KINDS, NAMESPACE_LABEL, Named, WORKLOAD_KINDS, kind_of, list, nodes, shipping,
-    waiting,
-};
-use crate::client::{Client, ClientError};
+use super::waiting::Revisions;
+use super::{DeployedStack, NAMESPACE_LABEL, Named, WORKLOAD_KINDS, kind_of, list, nodes, shipping};
+use crate::client::Client;
 use crate::commands::docker::images::Logins;
 use crate::commands::docker::run;
-use crate::commands::kubernetes::apply::Applied;
-use crate::commands::kubernetes::resources;
 use crate::commands::{CommandError, durations, if_allowed};
 use crate::output;
 use directories::{Directories, MountOptions};
+use plan::{Plan, Removals};
+pub use source::ConsoleInput;
 
 #[derive(Debug, Args)]
 pub struct Deploy {
@@ -42,7 +40,7 @@ pub struct Deploy {
     named: Named,
     #[command(flatten)]
     project: Project,
-    /// List the objects without building, pulling or changing anything.
+    /// Show what would be deleted, created and restarted, without building, pulling or changing anything.
     #[arg(long)]
     dry_run: bool,
     /// With --dry-run, print the objects as manifests, including the content of secrets.
@@ -51,6 +49,10 @@ pub struct Deploy {
     /// Use the existing images of services that have 'build'.
     #[arg(long)]
     no_build: bool,
+    /// Ask the registry whether the tag of an image that the cluster has names a newer one: for all services, for
+    /// those whose 'image' has changed, or for none [default: as in each 'pull_policy'].
+    #[arg(long, value_name = "WHEN", value_enum)]
+    resolve_image: Option<Resolve>,
     /// Keep a copy of each named local volume on a second node. New volumes get this size, such as 10G.
     #[arg(long, value_name = "SIZE", value_parser = size::volume_bytes)]
     replicate_volumes: Option<u64>,
@@ -62,7 +64,7 @@ pub struct Deploy {
     /// Give services the GPUs and other devices that they reserve, through CDI (experimental).
     #[arg(long)]
     reserve_devices: bool,
-    /// Wait until all services are ready.
+    /// Wait until all services are ready, and fail unless each runs the new revision.
     #[arg(long)]
     wait: bool,
     /// '--detach=false' is the same as --wait.
@@ -82,36 +84,58 @@ struct Inputs<'a> {
     folder: &'a Path,
     read: &'a dyn Fn(Source<'_>) -> Result<Vec<u8>, String>,
     read_shipment: Option<stack::shipping::ReadShipment<'a>>,
+    variables: &'a Variables,
     may_build: bool,
     logins: Logins,
+    console: Option<ConsoleInput<'a>>,
+}
+
+/// A deploy that has its images and its plan, and has changed nothing else yet.
+struct Prepared<'a> {
+    deployed: DeployedStack<'a>,
+    stack: Stack,
+    existing_objects: Vec<Object>,
+    directories: Directories<'a>,
+    plan: Plan,
 }
 
 impl Deploy {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let project = self.project.load(&self.named.stack)?;
+        let variables = self.project.file_variables(&self.named.stack, &project)?;
 
         let folder = self.project.folder()?;
         let read_shipment = |source: &Path| shipping::read(&folder, source);
         let inputs = Inputs {
             folder: &folder,
-            read: &project::read,
+            read: &|source| variables.read(source),
             read_shipment: if self.ship_files { Some(&read_shipment) } else { None },
+            variables: &variables,
             may_build: !self.no_build,
             logins: Logins::Local,
+            console: None,
         };
 
-        self.deploy(client, project, inputs).await
+        self.deploy(client, project, inputs).await.map(drop)
     }
 
-    /// Deploys a file from the web console, without this machine's files, variables and logins.
-    pub async fn run_upload(self, client: &Client, upload: &Upload) -> Result<(), CommandError> {
+    /// Deploys a file from the web console, without this machine's files, variables and logins. Returns the services that
+    /// the file no longer has.
+    pub async fn run_upload(
+        self,
+        client: &Client,
+        input: ConsoleInput<'_>,
+    ) -> Result<Vec<String>, CommandError> {
+        let upload = Upload::new(input.text, input.variables)?;
         let project = upload.load(&self.named.stack).await?;
         let inputs = Inputs {
             folder: Path::new(""),
             read: &|source| upload.read(source),
             read_shipment: None,
+            variables: &Variables::default(),
             may_build: false,
             logins: Logins::None,
+            console: Some(input),
         };
 
         self.deploy(client, project, inputs).await
@@ -120,20 +144,42 @@ impl Deploy {
     async fn deploy(
         &self,
         client: &Client,
-        mut project: Value,
+        project: Value,
         inputs: Inputs<'_>,
-    ) -> Result<(), CommandError> {
+    ) -> Result<Vec<String>, CommandError> {
+        let mut prepared = self.prepare(client, project, &inputs).await?;
+        let deployed = prepared.deployed;
+
+        if self.dry_run {
+            self.print(&prepared);
+        } else {
+            if let Some(input) = inputs.console {
+                input.check_deletions(&prepared.plan.removals.services)?;
+            }
+
+            check_replication(client, &prepared.stack, &prepared.existing_objects).await?;
+            deployed.store_source(inputs.console).await?;
+            self.apply(&mut prepared).await?;
+        }
+
+        nodes::print_survival(client, deployed.namespace, &mut prepared.stack).await;
+        Ok(prepared.plan.removals.services)
+    }
+
+    async fn prepare<'a>(
+        &'a self,
+        client: &'a Client,
+        mut project: Value,
+        inputs: &Inputs<'_>,
+    ) -> Result<Prepared<'a>, CommandError> {
         let deployed = self.named.in_cluster(client);
         let node = run::select_node(client, None).await?;
 
         let directories =
             Directories::plan(deployed, self.mounts.request(), &mut project, inputs.folder, node.as_deref())
                 .await?;
-        if !self.dry_run && !directories.refusals.is_empty() {
-            return Err(CommandError::Failed(directories.refusals.join("\n")));
-        }
-        for refusal in &directories.refusals {
-            output::warn(&format!("a deploy would fail: {refusal}"));
+        if !directories.refusals.is_empty() {
+            self.refuse(CommandError::Failed(directories.refusals.join("\n")))?;
         }
 
         let mut existing_objects = deployed.resources(&project).await?;
@@ -142,12 +188,11 @@ impl Deploy {
         tenant::choose_network(deployed, &mut project, &mut existing_objects).await?;
 
         let expected_objects = directories.expected_objects(&existing_objects)?;
-        let translate = |images: &BTreeMap<String, (String, Value)>| {
-            let image = &|name: &str| images.get(name).cloned();
+        let translate = |images: &Images| {
             let context = Context {
                 name: deployed.name,
                 node: node.as_deref(),
-                image,
+                image: &|name| images.get(name),
                 read: inputs.read,
                 existing: &expected_objects,
                 replicated_size: self.replicate_volumes,
@@ -160,79 +205,114 @@ impl Deploy {
         };
 
         // This finds mistakes before the builds. Only then are the images' health checks and volumes known.
-        let draft = translate(&BTreeMap::new())?;
-        match deployed.port_refusal(&draft).await {
-            // The manifests may be meant for a user with more permissions.
-            Some(refusal) if self.dry_run => output::warn(&format!("a deploy would fail: {refusal}")),
-            Some(refusal) => return Err(refusal.into()),
-            None => {}
+        let draft = translate(&Images::default())?;
+        let port_refusal = deployed.port_refusal(&draft).await.map(CommandError::from);
+        let reported_refusal = port_refusal.as_ref().map(ToString::to_string);
+        if let Some(refusal) = port_refusal {
+            self.refuse(refusal)?;
         }
 
         let services: Vec<_> = draft.services.into_iter().chain(draft.joined).collect();
-        if !self.dry_run {
-            project::provide_images(client, deployed.namespace, &services, inputs.may_build, inputs.logins)
-                .await?;
-        }
-
-        let images = project::inspect_images(client, deployed.namespace, &services).await?;
-        for service in &services {
-            if !self.dry_run && !images.contains_key(&service.image) {
-                output::warn(&format!(
-                    "service {}: you may not pull {}, so its node does that: the image's HEALTHCHECK and VOLUME take effect with the next deploy",
-                    service.name, service.image
-                ));
-            }
-        }
+        let provider = Provider {
+            stack: deployed,
+            services: &services,
+            stored: &existing_objects,
+            may_build: inputs.may_build,
+            resolve: self.resolve_image,
+            logins: inputs.logins,
+            variables: inputs.variables,
+        };
+        let images = self.provide_images(&provider).await?;
 
         let mut stack = translate(&images)?;
         stack.shared.extend(directories.new_claims().cloned());
+        tenant::omit_reserved_names(deployed, &mut stack, &existing_objects).await?;
         deployed.keep_identities(&mut stack, &existing_objects).await?;
         for warning in stack.warnings.iter() {
             output::warn(warning);
         }
 
-        if self.dry_run {
-            self.print(&stack)?;
-        } else {
-            check_replication(client, &stack, &existing_objects).await?;
-            deployed.check(&stack, &existing_objects).await?;
-            self.apply(deployed, &mut stack, &existing_objects, &directories).await?;
+        // Manifests do not depend on what is deployed.
+        let mut plan = Plan::default();
+        if self.output.is_none() {
+            plan = deployed.review(&mut stack, &existing_objects).await?;
+        }
+        for refusal in std::mem::take(&mut plan.refusals) {
+            if reported_refusal != Some(refusal.to_string()) {
+                self.refuse(refusal)?;
+            }
+        }
+        for warning in &plan.warnings {
+            output::warn(warning);
         }
 
-        nodes::print_survival(client, deployed.namespace, &mut stack).await;
+        let open_services = services.iter().filter(|service| provider.may_replace(service, &images));
+        plan.note_open_images(
+            &stack,
+            &open_services.map(|service| service.name.as_str()).collect::<Vec<_>>(),
+        );
+
+        Ok(Prepared { deployed, stack, existing_objects, directories, plan })
+    }
+
+    /// A dry run continues, because its result may be meant for a user with more permissions.
+    fn refuse(&self, refusal: CommandError) -> Result<(), CommandError> {
+        if !self.dry_run {
+            return Err(refusal);
+        }
+
+        for line in refusal.to_string().lines() {
+            output::warn(&format!("a deploy would fail: {line}"));
+        }
         Ok(())
     }
 
-    fn print(&self, stack: &Stack) -> Result<(), CommandError> {
-        let objects = stack.objects().map(|object| &object.0);
+    /// A dry run takes the images as they are.
+    async fn provide_images(&self, provider: &Provider<'_>) -> Result<Images, CommandError> {
+        let present = provider.inspect().await?;
+        provider.report_unchecked(&present);
+        if self.dry_run {
+            return Ok(present);
+        }
+
+        provider.provide(&present).await?;
+
+        let images = provider.inspect().await?;
+        for service in provider.services.iter().filter(|service| images.get(&service.image).is_none()) {
+            output::warn(&format!(
+                "service {}: you may not pull {}, so its node does that: the image's HEALTHCHECK and VOLUME take effect with the next deploy, and only then does the service keep its image",
+                service.name, service.image
+            ));
+        }
+
+        Ok(images)
+    }
+
+    fn print(&self, prepared: &Prepared<'_>) {
+        let objects = prepared.stack.objects().map(|object| &object.0);
         match self.output.as_deref() {
             Some("yaml") => output::print(&objects.map(output::yaml).collect::<Vec<_>>().join("---\n")),
             Some(_) => output::print(&output::json(
                 &json!({"apiVersion": "v1", "kind": "List", "items": Vec::from_iter(objects)}),
             )),
             None => {
-                for object in stack.objects() {
-                    println!("{} (dry run)", resources::title(kind_of(object)?, object.name()));
+                for line in prepared.plan.lines() {
+                    println!("{line}");
                 }
             }
         }
-
-        Ok(())
     }
 
-    async fn apply(
-        &self,
-        deployed: DeployedStack<'_>,
-        stack: &mut Stack,
-        existing_objects: &[Object],
-        directories: &Directories<'_>,
-    ) -> Result<(), CommandError> {
-        let mut stored_objects = Vec::new();
-        for object in stack
-            .shared
-            .iter()
-            .filter(|object| find(existing_objects, object.kind(), object.name()).is_none())
-        {
+    async fn apply(&self, prepared: &mut Prepared<'_>) -> Result<(), CommandError> {
+        let Prepared { deployed, stack, existing_objects, directories, plan } = prepared;
+        let deployed = *deployed;
+        let timeout = Duration::from_secs(self.wait_timeout);
+
+        for object in &stack.shared {
+            if find(existing_objects, object.kind(), object.name()).is_some() {
+                continue;
+            }
+
             let mut object = object.clone();
             if kind_of(&object)? == Network::KIND {
                 object.set_label(NAMESPACE_LABEL, deployed.namespace);
@@ -240,38 +320,32 @@ impl Deploy {
             deployed.apply(&object).await?;
         }
 
-        directories.fill_unused(Duration::from_secs(self.wait_timeout)).await?;
+        directories.fill_unused(timeout).await?;
 
         deployed.update_history(stack).await?;
+        let mut changed_files = Vec::new();
         for object in &stack.files {
-            stored_objects.push(deployed.apply(object).await?);
-        }
-
-        stored_objects.extend_from_slice(existing_objects);
-        stack.record_versions(&stored_objects);
-
-        // These go first, because their ports may be needed.
-        for object in deployed.list_owned(&[&[Service::KIND], &WORKLOAD_KINDS[..]].concat()).await? {
-            if is_orphaned(stack, &object) || loses_a_port(stack, &object) {
-                deployed.delete(&object).await?;
+            let applied = deployed.apply(object).await?;
+            if review::changes_content(&applied) {
+                changed_files.push(Object(applied.after));
             }
+        }
+        stack.record_versions(&Versions { before: &plan.stored, changed: &changed_files });
+
+        let Removals { first, stopped, last, networks, .. } = &plan.removals;
+        for object in first {
+            deployed.delete(object).await?;
+        }
+        for (workload, _) in stopped {
+            deployed.stop(workload, timeout).await?;
         }
 
         self.start(deployed, stack, directories).await?;
 
-        for object in deployed
-            .list_owned(&FILE_KINDS)
-            .await?
-            .iter()
-            .filter(|object| is_orphaned(stack, object) && !is_used(stack, object))
-            .filter(|object| !stack::history::is_copy(object))
-        {
+        for object in last {
             deployed.delete(object).await?;
         }
-
-        let mut networks = deployed.networks().await?;
-        networks.retain(|network| is_orphaned(stack, network) && !is_used(stack, network));
-        deployed.delete_networks(&networks).await
+        deployed.delete_networks(networks).await
     }
 
     async fn start(
@@ -281,31 +355,34 @@ impl Deploy {
         directories: &Directories<'_>,
     ) -> Result<(), CommandError> {
         let timeout = Duration::from_secs(self.wait_timeout);
-        for service in &stack.services {
-            for dependency in &service.dependencies {
-                let Some(required_service) = stack
-                    .services
-                    .iter()
-                    .find(|required_service| required_service.name == dependency.service)
-                else {
-                    continue;
-                };
+        let mut revisions = Revisions::new(deployed, timeout);
 
-                match deployed.wait_for(required_service, dependency.condition, timeout).await {
+        for (index, service) in stack.services.iter().enumerate() {
+            for dependency in &service.dependencies {
+                match revisions.wait_for(&dependency.service, dependency.condition).await {
+                    Ok(()) => {}
                     Err(error) if !dependency.is_required => output::warn(&error.to_string()),
-                    outcome => outcome?,
+                    Err(error) => {
+                        let skipped: Vec<&str> =
+                            stack.services[index..].iter().map(|service| service.name.as_str()).collect();
+                        return Err(CommandError::Failed(format!(
+                            "{error}\nNot deployed: {}",
+                            skipped.join(", ")
+                        )));
+                    }
                 }
             }
 
-            for object in service.published.iter().chain([&service.workload]) {
-                deployed.apply(object).await?;
+            if let Some(published) = &service.published {
+                deployed.apply(published).await?;
             }
+            revisions.add(&service.name, Object(deployed.apply(&service.workload).await?.after));
         }
 
-        directories.fill_used(stack, timeout).await?;
+        directories.fill_used(stack, &revisions, timeout).await?;
 
         if self.wait || self.detach == Some(false) {
-            deployed.wait_until_stable(&stack.services, timeout).await?;
+            revisions.wait_until_stable().await?;
         }
 
         Ok(())
@@ -333,38 +410,6 @@ async fn check_replicated_class(client: &Client) -> Result<(), CommandError> {
     driver::check_cluster(status.voters.len(), class).map_err(CommandError::Failed)
 }
 
-fn is_orphaned(stack: &Stack, object: &Object) -> bool {
-    !stack.objects().any(|declared| declared.kind() == object.kind() && declared.name() == object.name())
-}
-
-/// Whether a pod still refers to an object, which the file may now call external.
-fn is_used(stack: &Stack, object: &Object) -> bool {
-    stack.services.iter().any(|service| {
-        let pod = Object(service.workload.0["spec"]["template"].clone());
-        let mounts = |volume: &Value| {
-            [&volume["secret"]["secretName"], &volume["configMap"]["name"]].contains(&&json!(object.name()))
-        };
-
-        pod.list("/spec/volumes").iter().any(mounts)
-            || api::containers::sandbox::attached(&pod)
-                .iter()
-                .any(|attachment| attachment.endpoint.network == object.name())
-    })
-}
-
-/// Whether a stored Service has a port that now belongs to another.
-fn loses_a_port(stack: &Stack, stored: &Object) -> bool {
-    let other_services = stack
-        .services
-        .iter()
-        .flat_map(|service| &service.published)
-        .filter(|other| other.name() != stored.name());
-
-    let mut wanted_ports =
-        other_services.flat_map(|other| other.list("/spec/ports")).filter_map(|port| port.get("nodePort"));
-    wanted_ports.any(|number| stored.list("/spec/ports").iter().any(|port| port["nodePort"] == *number))
-}
-
 impl DeployedStack<'_> {
     /// The stack's workloads, and the existing objects of the other kinds that the project has.
     async fn resources(self, project: &Value) -> Result<Vec<Object>, CommandError> {
@@ -384,94 +429,5 @@ impl DeployedStack<'_> {
         }
 
         Ok(objects)
-    }
-
-    async fn get_stored(self, object: &Object) -> Result<Option<Object>, CommandError> {
-        match self.client.get(&resources::path(kind_of(object)?, self.namespace, object.name())).await {
-            Err(ClientError::Api { code: 404, .. }) => Ok(None),
-            response => Ok(Some(Object(response?))),
-        }
-    }
-
-    async fn send(self, object: &Object, query: &str) -> Result<Value, CommandError> {
-        let path = resources::path(kind_of(object)?, self.namespace, object.name());
-        let path = format!("{path}?fieldManager={FIELD_MANAGER}&force=true&fieldValidation=Strict{query}");
-        let response =
-            self.client.request_json(Method::PATCH, &path, api::managed::MEDIA_TYPE, object.to_vec()).await?;
-        for warning in response.warnings.iter().filter(|_| query.is_empty()) {
-            output::warn(warning);
-        }
-
-        Ok(response.value)
-    }
-
-    /// Why the stack may not publish its ports. Services do not depend on images, so this part of [`Self::check`] can
-    /// precede the builds. All other errors are left to that check.
-    async fn port_refusal(self, stack: &Stack) -> Option<ClientError> {
-        let stack_services = self.list_owned(&[Service::KIND]).await.ok()?;
-        if stack_services.iter().any(|stored| loses_a_port(stack, stored)) {
-            return None;
-        }
-
-        for service in &stack.services {
-            if let Some(published) = &service.published
-                && let Err(CommandError::Client(error)) = self.send(published, "&dryRun=All").await
-                && error.code() == Some(403)
-            {
-                return Some(error);
-            }
-        }
-
-        None
-    }
-
-    /// Refuses objects that are invalid or that are not the stack's, before anything is changed.
-    async fn check(self, stack: &Stack, existing: &[Object]) -> Result<(), CommandError> {
-        for object in &stack.shared {
-            if find(existing, object.kind(), object.name()).is_none() {
-                self.send(object, "&dryRun=All").await?;
-            }
-        }
-
-        let stack_services = self.list_owned(&[Service::KIND]).await?;
-        let ports_move = stack_services.iter().any(|stored| loses_a_port(stack, stored));
-        for object in stack.objects().skip(stack.shared.len()) {
-            let stored = self.get_stored(object).await?;
-            if let Some(stored) = stored.as_ref().filter(|stored| stored.label(STACK) != Some(self.name)) {
-                return Err(CommandError::Failed(format!(
-                    "{} exists and is not part of stack {}: delete it, or choose another name",
-                    resources::title(kind_of(stored)?, stored.name()),
-                    self.name
-                )));
-            }
-
-            match object.kind() {
-                "Service" if ports_move => {}
-                "Job" if stored.is_some() => {}
-                _ => {
-                    self.send(object, "&dryRun=All").await?;
-                }
-            }
-        }
-
-        Ok(())
-    }
-
-    /// A Job is replaced if it has failed or its pod differs, and so runs again.
-    async fn apply(self, object: &Object) -> Result<Object, CommandError> {
-        let mut before = self.get_stored(object).await?;
-        if let Some(job) = before.as_ref().filter(|_| object.kind() == "Job") {
-            let is_immutable = |error: CommandError| matches!(error, CommandError::Client(error) if error.code() == Some(422));
-            if waiting::has_condition(job, "Failed")
-                || self.send(object, "&dryRun=All").await.is_err_and(is_immutable)
-            {
-                self.delete(job).await?;
-                before = None;
-            }
-        }
-
-        let applied = Applied { before: before.map(|before| before.0), after: self.send(object, "").await? };
-        println!("{} {}", resources::title(kind_of(object)?, object.name()), applied.outcome());
-        Ok(Object(applied.after))
     }
 }

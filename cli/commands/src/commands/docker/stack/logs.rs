@@ -6,7 +6,7 @@ use api::typed::Pod;
 use clap::Args;
 use serde_json::json;
 
-use super::{DeployedStack, Named, WORKLOAD_KINDS, find_service};
+use super::{DeployedStack, Named, WORKLOAD_KINDS, find_service, resolve_qualified_name};
 use crate::client::Client;
 use crate::commands::CommandError;
 use crate::commands::logs::GroupLogs;
@@ -22,10 +22,20 @@ pub struct Logs {
 }
 
 impl Logs {
-    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+    pub async fn run(mut self, client: &Client) -> Result<(), CommandError> {
         let client = &client.with_local_fallback();
-        let deployed = self.named.in_cluster(client);
 
+        if self.services.is_empty()
+            && self.named.stack.contains('_')
+            && self.named.in_cluster(client).list_owned(&WORKLOAD_KINDS).await?.is_empty()
+            && let Some((stack, service)) =
+                resolve_qualified_name(client, &self.named.scope.namespace, &self.named.stack).await?
+        {
+            self.named.stack = stack;
+            self.services.push(service);
+        }
+
+        let deployed = self.named.in_cluster(client);
         let workloads = deployed.workloads().await?;
         for service in &self.services {
             find_service(deployed.name, &workloads, service)?;

@@ -1,18 +1,16 @@
-//! Reads a project through the installed Compose, and provides its images and files.
+//! Reads a project, and the variables of its secrets, through the installed Compose.
 
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
-use api::skein_v1::ImageDetails;
-use clap::{Args, Parser};
-use docker_compat::stack::{Build, Service, Source};
-use serde_json::Value;
+use clap::Args;
+use docker_compat::stack::Source;
+use serde_json::{Value, json};
 
-use crate::client::{Client, ClientError};
-use crate::commands::docker::images::Logins;
-use crate::commands::docker::{build, compose, images};
-use crate::commands::{CommandError, if_allowed};
+use crate::commands::CommandError;
+use crate::commands::docker::compose;
 
 /// The files that Compose looks for, in the working directory and then in its parents.
 const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
@@ -20,7 +18,7 @@ const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose
 #[derive(Debug, Args)]
 pub struct Project {
     /// Compose file, or '-' for standard input (repeatable) [default: compose.yaml].
-    #[arg(short = 'c', long, value_name = "FILE")]
+    #[arg(short = 'c', short_alias = 'f', long, alias = "file", value_name = "FILE")]
     compose_file: Vec<PathBuf>,
     /// File with the variables of the Compose file (repeatable) [default: .env].
     #[arg(long, value_name = "FILE")]
@@ -48,32 +46,63 @@ impl Project {
     }
 
     pub fn load(&self, name: &str) -> Result<Value, CommandError> {
-        let mut command = compose::program()?;
-        command.args(["--project-name", name]);
+        let mut command = self.compose(name)?;
         for file in &self.compose_file {
             command.arg("--file").arg(file);
-        }
-        for file in &self.env_file {
-            command.arg("--env-file").arg(file);
         }
         for profile in &self.profile {
             command.arg("--profile").arg(profile);
         }
 
-        let output = command
-            .args(["config", "--format", "json"])
-            .stdin(Stdio::inherit())
-            .stderr(Stdio::inherit())
-            .output()?;
+        print_project(command)
+    }
 
-        if !output.status.success() {
-            return Err(CommandError::Failed(
-                "Compose could not read the project: see its message above".into(),
-            ));
+    /// The variables of a project's secrets and configs that only `.env` or `--env-file` sets.
+    pub fn file_variables(&self, name: &str, project: &Value) -> Result<Variables, CommandError> {
+        let sections = ["secrets", "configs"].into_iter().filter_map(|key| project[key].as_object());
+        let names =
+            sections.flat_map(|section| section.values()).filter_map(|file| file["environment"].as_str());
+        let names: Vec<&str> = names.filter(|name| std::env::var_os(name).is_none()).collect();
+        if names.is_empty() {
+            return Ok(Variables::default());
         }
 
-        from_json(&output.stdout)
+        // Compose reads those files itself, for a service that takes over just these variables.
+        let mut query = tempfile::NamedTempFile::new()?;
+        write!(query, "{}", json!({"services": {"query": {"image": "none", "environment": names}}}))?;
+
+        let mut command = self.compose(name)?;
+        command.arg("--project-directory").arg(self.folder()?).arg("--file").arg(query.path());
+        let response = print_project(command)?;
+
+        let values = response["services"]["query"]["environment"].as_object().into_iter().flatten();
+        let values =
+            values.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.replace("$$", "$"))));
+        Ok(Variables(values.collect()))
     }
+
+    fn compose(&self, name: &str) -> Result<Command, CommandError> {
+        let mut command = compose::program()?;
+        command.args(["--project-name", name]);
+        for file in &self.env_file {
+            command.arg("--env-file").arg(file);
+        }
+
+        Ok(command)
+    }
+}
+
+fn print_project(mut command: Command) -> Result<Value, CommandError> {
+    let output = command
+        .args(["config", "--format", "json"])
+        .stdin(Stdio::inherit())
+        .stderr(Stdio::inherit())
+        .output()?;
+    if !output.status.success() {
+        return Err(CommandError::Failed("Compose could not read the project: see its message above".into()));
+    }
+
+    from_json(&output.stdout)
 }
 
 /// Reads the output of `compose config`.
@@ -83,82 +112,27 @@ pub fn from_json(output: &[u8]) -> Result<Value, CommandError> {
     })
 }
 
-pub fn read(source: Source<'_>) -> Result<Vec<u8>, String> {
-    match source {
-        Source::File(path) => std::fs::read(path).map_err(|error| format!("{path}: {error}")),
-        Source::Variable(name) => std::env::var_os(name)
-            .map(|value| value.into_encoded_bytes())
-            .ok_or_else(|| format!("environment variable {name} is not set; use 'sudo -E' to preserve it")),
-    }
-}
+/// Variables that are not in this process's environment.
+#[derive(Default)]
+pub struct Variables(BTreeMap<String, String>);
 
-/// Builds first, because a service may use the image of another.
-pub async fn provide_images(
-    client: &Client,
-    namespace: &str,
-    services: &[Service],
-    may_build: bool,
-    logins: Logins,
-) -> Result<(), CommandError> {
-    for service in services.iter().filter(|_| may_build) {
-        if let Some(build) = &service.build {
-            eprintln!("Building {}", service.name);
-            run_build(client, namespace, build).await?;
+impl Variables {
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    /// The content of a secret or config.
+    pub fn read(&self, source: Source<'_>) -> Result<Vec<u8>, String> {
+        match source {
+            Source::File(path) => std::fs::read(path).map_err(|error| format!("{path}: {error}")),
+            Source::Variable(name) => {
+                let value = std::env::var_os(name).or_else(|| self.get(name).map(Into::into));
+                value.map(|value| value.into_encoded_bytes()).ok_or_else(|| {
+                    format!(
+                        "environment variable {name} is not set: put it in .env or an --env-file, or preserve it with 'sudo -E'"
+                    )
+                })
+            }
         }
     }
-
-    for service in services.iter().filter(|service| service.build.is_none() || !may_build) {
-        // Otherwise the node pulls it, as for any pod.
-        match if_allowed(images::ensure_present(client, &service.image, service.pull, false, logins).await) {
-            Err(CommandError::Client(error @ ClientError::Api { .. })) if logins == Logins::None => {
-                return Err(CommandError::Failed(format!(
-                    "{error}\nThe console does not use your registry logins. If the image needs one, use 'skein stack deploy'."
-                )));
-            }
-            result => result?,
-        };
-    }
-
-    Ok(())
-}
-
-async fn run_build(client: &Client, namespace: &str, build: &Build) -> Result<(), CommandError> {
-    #[derive(Parser)]
-    struct CommandLine {
-        #[command(flatten)]
-        build: build::Build,
-    }
-
-    let mut words = vec!["skein build".to_string(), format!("--namespace={namespace}")];
-    let inline_dockerfile = tempfile::NamedTempFile::new()?;
-    if let Some(text) = &build.dockerfile {
-        std::fs::write(&inline_dockerfile, text)?;
-        words.push(format!("--file={}", inline_dockerfile.path().display()));
-    }
-
-    let line = CommandLine::try_parse_from(words.iter().chain(&build.arguments));
-    line.map_err(|error| CommandError::Failed(format!("invalid build: {error}")))?.build.run(client).await
-}
-
-/// The digest and the `Config` of each image that the cluster has.
-pub async fn inspect_images(
-    client: &Client,
-    namespace: &str,
-    services: &[Service],
-) -> Result<BTreeMap<String, (String, Value)>, CommandError> {
-    let mut images_by_name = BTreeMap::new();
-    for Service { image: name, .. } in services {
-        match client.fetch(&images::own::details_path(client, namespace, name).await?).await {
-            Ok(ImageDetails { image, mut config, .. }) => {
-                images_by_name.insert(
-                    name.clone(),
-                    (docker_compat::image::registry_digest(&image).into(), config["config"].take()),
-                );
-            }
-            Err(ClientError::Api { code: 404, .. }) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-
-    Ok(images_by_name)
 }

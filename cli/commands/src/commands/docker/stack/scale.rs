@@ -1,23 +1,44 @@
 //! `skein stack scale`: sets the replicas of a stack's services. It checks all of them before it changes one.
 
+use std::io::{IsTerminal, stdin, stdout};
+
 use api::Object;
 use api::containers::sandbox;
-use api::typed::Deployment;
+use api::stacks::task::Task;
+use api::typed::{Deployment, PersistentVolumeClaim, Workload};
+use api::written::{self, Data};
 use clap::Args;
-use docker_compat::stack::SERVICE;
+use docker_compat::stack::{SERVICE, check_name, find};
 
-use super::{Named, find_service};
+use super::{DeployedStack, find_service};
 use crate::client::Client;
-use crate::commands::CommandError;
 use crate::commands::kubernetes::rollout::set_replicas;
+use crate::commands::{CommandError, Scope, if_allowed};
+use crate::output;
 
 #[derive(Debug, Args)]
 pub struct Scale {
+    /// Stack name.
+    #[arg(value_parser = parse_stack)]
+    stack: String,
     #[command(flatten)]
-    named: Named,
+    scope: Scope,
     /// Services, named as in the Compose file, each with its number of replicas.
     #[arg(required = true, value_name = "SERVICE=REPLICAS", value_parser = Change::parse)]
     changes: Vec<Change>,
+    /// Do not ask before several replicas write to one volume.
+    #[arg(short, long)]
+    yes: bool,
+}
+
+/// Swarm's form is `STACK_SERVICE=REPLICAS`.
+fn parse_stack(text: &str) -> Result<String, String> {
+    if !text.contains('=') {
+        return check_name(text);
+    }
+
+    let (stack, change) = text.split_once('_').unwrap_or(("STACK", text));
+    Err(format!("name the stack separately, as in 'skein stack scale {stack} {change}'"))
 }
 
 #[derive(Debug, Clone)]
@@ -38,15 +59,53 @@ impl Change {
 
 impl Scale {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let deployed = self.named.in_cluster(client);
+        let deployed = DeployedStack { client, namespace: &self.scope.namespace, name: &self.stack };
         let workloads = deployed.workloads().await?;
+        let steps = plan(deployed.name, &workloads, &self.changes)?;
 
-        for (name, replicas) in plan(deployed.name, &workloads, &self.changes)? {
+        for Change { service, replicas } in &self.changes {
+            if let Some(data) = newly_shared(find_service(deployed.name, &workloads, service)?, *replicas) {
+                let kind = PersistentVolumeClaim::KIND;
+                let claims = if_allowed(deployed.list_owned(&[kind]).await)?.unwrap_or_default();
+                let data = data.describe(|name| find(&claims, kind.kind, name).cloned());
+
+                self.confirm(&format!(
+                    "all {replicas} replicas of {service} will write to {data}, which corrupts the data of most databases"
+                ))?;
+            }
+        }
+
+        for (name, replicas) in steps {
             set_replicas(client, Deployment::KIND, deployed.namespace, name, replicas).await?;
         }
 
         Ok(())
     }
+
+    /// Without a terminal, it only warns.
+    fn confirm(&self, danger: &str) -> Result<(), CommandError> {
+        if self.yes || !stdin().is_terminal() || !stdout().is_terminal() {
+            output::warn(danger);
+        } else if !output::is_confirmed(&format!("After this, {danger}."))? {
+            return Err(CommandError::Failed("cancelled: nothing was scaled".into()));
+        }
+
+        Ok(())
+    }
+}
+
+/// The data that gets its second writer. The volumes of a slot belong to one replica.
+fn newly_shared(workload: &Object, replicas: i32) -> Option<Data<'_>> {
+    let spec = Workload::of(workload).spec();
+    if replicas <= 1 || spec.replicas() > 1 {
+        return None;
+    }
+
+    let slot_volumes = Task::of_workload(workload).slot_volumes;
+    written::by(spec.template().spec()).find(|data| match data {
+        Data::Claim(name) => !slot_volumes.contains_key(*name),
+        Data::Directory(path) => !path.contains("{{"),
+    })
 }
 
 /// The name of each Deployment to scale, with its replicas.
@@ -131,6 +190,27 @@ mod tests {
         ] {
             assert!(outcome(line).contains(expected), "{line}: {}", outcome(line));
         }
+    }
+
+    #[test]
+    fn only_the_second_writer_of_a_volume_is_reported() {
+        let database = |replicas: i32, is_read_only: bool| {
+            let spec = json!({
+                "containers": [{"volumeMounts": [{"name": "data", "readOnly": is_read_only}]}],
+                "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "shop-data"}}],
+            });
+            Object(json!({"spec": {"replicas": replicas, "template": {"spec": spec}}}))
+        };
+
+        assert_eq!(newly_shared(&database(1, false), 2), Some(Data::Claim("shop-data")));
+        assert_eq!(newly_shared(&database(0, false), 1), None);
+        assert_eq!(newly_shared(&database(2, false), 3), None);
+        assert_eq!(newly_shared(&database(1, true), 2), None);
+    }
+
+    #[test]
+    fn swarms_form_is_answered_with_the_right_one() {
+        assert!(parse_stack("shop_web=3").unwrap_err().contains("'skein stack scale shop web=3'"));
     }
 
     #[test]

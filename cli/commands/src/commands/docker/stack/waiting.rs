@@ -1,23 +1,28 @@
 //! Waits for a stack's services to start, become healthy or complete, and for its pods to leave a network.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::Object;
 use api::containers::sandbox;
 use api::stacks::task;
 use api::typed::Pod;
-use docker_compat::stack::{Condition, SERVICE, Service};
+use docker_compat::stack::{Condition, SERVICE};
+use portable::clock;
+use serde_json::Value;
 
 use super::{DeployedStack, kind_of, pod_counts};
 use crate::commands::kubernetes::resources;
 use crate::commands::kubernetes::rollout::progress;
-use crate::commands::kubernetes::rollout::progress::Progress;
+use crate::commands::kubernetes::rollout::progress::{Progress, Rollback};
 use crate::commands::{CommandError, namespace_flag};
 use crate::output;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the containers must keep running before a stack counts as ready, as in Swarm.
 const STABLE_PERIOD: Duration = Duration::from_secs(5);
+/// How long the last check may take after a timeout.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long pods may take to leave a network, besides their grace period.
 const LEAVING_SECONDS: u64 = 10;
 
@@ -61,97 +66,225 @@ fn is_met(condition: Condition, workload: &Object, pods: &[Object]) -> Result<bo
     })
 }
 
-impl DeployedStack<'_> {
-    pub async fn wait_for(
-        self,
-        service: &Service,
+/// What a deploy determines of a pod template. Other programs may add annotations, as `rollout restart` does.
+fn revision_of(workload: &Object) -> Value {
+    let mut template = workload.0["spec"]["template"].clone();
+    if let Some(annotations) = template["metadata"]["annotations"].as_object_mut() {
+        annotations.retain(|key, _| key.starts_with("skein.dev/"));
+    }
+
+    template
+}
+
+/// Fails if a workload no longer has the revision that was `applied`.
+fn check_revision(applied: &Object, workload: &Object) -> Result<(), CommandError> {
+    if revision_of(applied) == revision_of(workload) {
+        return Ok(());
+    }
+
+    Err(CommandError::Failed(match progress::rollback(&workload.0) {
+        Some(Rollback { message, .. }) => format!("it was rolled back. {message}"),
+        None => "another command has changed it".into(),
+    }))
+}
+
+/// Why a wait has ended without success.
+enum Failure {
+    Timeout(String),
+    Other(CommandError),
+}
+
+impl<E: Into<CommandError>> From<E> for Failure {
+    fn from(error: E) -> Failure {
+        Failure::Other(error.into())
+    }
+}
+
+impl Failure {
+    fn describe(&self, service: &str, condition: Condition) -> String {
+        let why = match self {
+            Failure::Timeout(why) => why.clone(),
+            Failure::Other(error) => error.to_string(),
+        };
+        format!("service {service} did not {}: {why}", goal(condition))
+    }
+}
+
+fn goal(condition: Condition) -> &'static str {
+    match condition {
+        Condition::Started | Condition::Replaced => "start",
+        Condition::Healthy => "become ready",
+        Condition::Completed => "complete",
+    }
+}
+
+/// The workloads that a deploy has applied so far, by service.
+pub struct Revisions<'a> {
+    stack: DeployedStack<'a>,
+    /// For each service.
+    timeout: Duration,
+    applied: Vec<(String, Object)>,
+}
+
+impl<'a> Revisions<'a> {
+    pub fn new(stack: DeployedStack<'a>, timeout: Duration) -> Revisions<'a> {
+        Revisions { stack, timeout, applied: Vec::new() }
+    }
+
+    pub fn add(&mut self, service: &str, workload: Object) {
+        self.applied.push((service.into(), workload));
+    }
+
+    /// Succeeds at once for a service that is not part of the deploy.
+    pub async fn wait_for(&self, service: &str, condition: Condition) -> Result<(), CommandError> {
+        let Some((_, applied)) = self.applied.iter().find(|(name, _)| name == service) else { return Ok(()) };
+
+        let outcome = self.follow(service, applied, condition, self.timeout).await;
+        outcome.map_err(|failure| CommandError::Failed(failure.describe(service, condition)))
+    }
+
+    /// Checks at least once.
+    async fn follow(
+        &self,
+        service: &str,
+        applied: &Object,
         condition: Condition,
         timeout: Duration,
-    ) -> Result<(), CommandError> {
-        let kind = kind_of(&service.workload)?;
-        let path = resources::path(kind, self.namespace, service.workload.name());
-        let goal = match condition {
-            Condition::Started | Condition::Replaced => "start",
-            Condition::Healthy => "become ready",
-            Condition::Completed => "complete",
+    ) -> Result<(), Failure> {
+        let stack = self.stack;
+        let kind = kind_of(applied)?;
+        let path = resources::path(kind, stack.namespace, applied.name());
+        let timed_out = || {
+            let scope = namespace_flag(stack.namespace);
+            Err(Failure::Timeout(format!("timed out: see 'skein stack ps {}{scope}'", stack.name)))
         };
 
+        let started = clock::monotonic();
         let mut shown_problems = Vec::new();
         let waiting = async {
             loop {
-                let workload = Object(self.client.get(&path).await?);
-                let mut service_pods = self.list_owned(&[Pod::KIND]).await?;
-                service_pods.retain(|pod| pod.label(SERVICE) == Some(&service.name));
+                let workload = Object(stack.client.get(&path).await?);
+                check_revision(applied, &workload)?;
 
+                let mut service_pods = stack.list_owned(&[Pod::KIND]).await?;
+                service_pods.retain(|pod| pod.label(SERVICE) == Some(service));
                 if is_met(condition, &workload, &service_pods)? {
                     return Ok(());
                 }
 
-                let problem = self.problem_of(kind, &workload, &service_pods).await;
+                let problem = stack.problem_of(kind, &workload, &service_pods).await;
                 let problem = problem.map(|why| format!(": {}", output::one_line(&why)));
                 if !shown_problems.contains(&problem) {
-                    eprintln!("Waiting for {} to {goal}{}", service.name, problem.as_deref().unwrap_or(""));
+                    eprintln!(
+                        "Waiting for {service} to {}{}",
+                        goal(condition),
+                        problem.as_deref().unwrap_or("")
+                    );
                     shown_problems.push(problem);
                 }
 
+                if clock::monotonic() - started >= timeout {
+                    return timed_out();
+                }
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
 
-        let scope = namespace_flag(self.namespace);
-        let timeout_error =
-            |_| Err(CommandError::Timeout(format!("timed out: see 'skein stack ps {}{scope}'", self.name)));
-        let outcome: Result<(), CommandError> =
-            tokio::time::timeout(timeout, waiting).await.unwrap_or_else(timeout_error);
-
-        outcome.map_err(|why| CommandError::Failed(format!("service {} did not {goal}: {why}", service.name)))
+        tokio::time::timeout(timeout.saturating_add(CHECK_TIMEOUT), waiting)
+            .await
+            .unwrap_or_else(|_| timed_out())
     }
 
-    /// Waits until all services are ready and none has restarted for a while.
-    pub async fn wait_until_stable(
-        self,
-        services: &[Service],
-        timeout: Duration,
-    ) -> Result<(), CommandError> {
-        let long_running_pods = async || {
-            let mut pods = self.list_owned(&[Pod::KIND]).await?;
-            pods.retain(|pod| !pod.is_deleting() && pod.text("/spec/restartPolicy") == "Always");
-            Ok::<_, CommandError>(pods)
-        };
+    /// Waits for each service, and names all that fail. After a timeout, the others are only checked.
+    async fn wait_until_ready(&self) -> Result<(), CommandError> {
+        let mut timeout = self.timeout;
+        let mut failures = BTreeMap::new();
 
-        let current_run = |pod: &Object| {
-            let statuses = &pod.0["status"]["containerStatuses"];
-            let runs =
-                (0..task::services(pod).len()).map(|index| statuses[index]["state"].get("running").cloned());
-            (pod.uid().to_string(), runs.collect::<Option<Vec<_>>>())
-        };
-        let mut unstable_service = String::new();
-        for _ in 0..=timeout.as_secs() / STABLE_PERIOD.as_secs() {
-            for service in services {
-                self.wait_for(service, Condition::Healthy, timeout).await?;
+        // A service that was ready may be rolled back during the wait for the next, so a failure causes a second pass.
+        for _ in 0..2 {
+            for (service, applied) in &self.applied {
+                if failures.contains_key(service) {
+                    continue;
+                }
+                let Err(failure) = self.follow(service, applied, Condition::Healthy, timeout).await else {
+                    continue;
+                };
+
+                if matches!(failure, Failure::Timeout(_)) {
+                    timeout = Duration::ZERO;
+                }
+                failures.insert(service, failure.describe(service, Condition::Healthy));
             }
 
-            let earlier_runs: Vec<_> = long_running_pods().await?.iter().map(current_run).collect();
-            tokio::time::sleep(STABLE_PERIOD).await;
-
-            let mut later_pods = long_running_pods().await?.into_iter();
-            let Some(pod) = later_pods
-                .find(|pod| current_run(pod).1.is_none() || !earlier_runs.contains(&current_run(pod)))
-            else {
+            if failures.is_empty() {
                 return Ok(());
-            };
+            }
+        }
 
-            unstable_service = pod.label(SERVICE).unwrap_or("").into();
+        Err(CommandError::Failed(Vec::from_iter(failures.into_values()).join("\n")))
+    }
+
+    /// Waits until all services are ready with their new revisions, and none has restarted for a while.
+    pub async fn wait_until_stable(&self) -> Result<(), CommandError> {
+        let mut unstable_service = String::new();
+        self.wait_until_ready().await?;
+
+        for _ in 0..=self.timeout.as_secs() / STABLE_PERIOD.as_secs() {
+            let earlier_runs = self.runs().await?;
+            tokio::time::sleep(STABLE_PERIOD).await;
+            let later_runs = self.runs().await?;
+
+            self.wait_until_ready().await?;
+
+            let is_unstable = |run: &&Run| {
+                run.containers.is_none() || !earlier_runs.contains(run) || !later_runs.contains(run)
+            };
+            let Some(run) = later_runs.iter().chain(&earlier_runs).find(is_unstable) else { return Ok(()) };
+
+            unstable_service.clone_from(&run.service);
             eprintln!("Waiting for {unstable_service} to keep running");
         }
 
         Err(CommandError::Failed(format!(
             "service {unstable_service} does not keep running: see 'skein stack ps {}{}'",
-            self.name,
-            namespace_flag(self.namespace)
+            self.stack.name,
+            namespace_flag(self.stack.namespace)
         )))
     }
 
+    /// Those of the pods that should keep running.
+    async fn runs(&self) -> Result<Vec<Run>, CommandError> {
+        let mut pods = self.stack.list_owned(&[Pod::KIND]).await?;
+        pods.retain(|pod| !pod.is_deleting() && pod.text("/spec/restartPolicy") == "Always");
+
+        Ok(pods.iter().map(Run::of).collect())
+    }
+}
+
+/// Identifies a pod and the current attempts of its containers.
+#[derive(PartialEq)]
+struct Run {
+    service: String,
+    uid: String,
+    /// `None` unless all of them run.
+    containers: Option<Vec<Value>>,
+}
+
+impl Run {
+    fn of(pod: &Object) -> Run {
+        let statuses = &pod.0["status"]["containerStatuses"];
+        let containers =
+            (0..task::services(pod).len()).map(|index| statuses[index]["state"].get("running").cloned());
+
+        Run {
+            service: pod.label(SERVICE).unwrap_or("").into(),
+            uid: pod.uid().into(),
+            containers: containers.collect(),
+        }
+    }
+}
+
+impl DeployedStack<'_> {
     /// Gives up on pods that outlast their grace period, such as those of a dead node.
     pub async fn wait_until_detached(self, network: &str) -> Result<(), CommandError> {
         let mut elapsed = Duration::ZERO;

@@ -19,6 +19,7 @@ use docker_compat::stack::{Condition, Stack, find, survival};
 use docker_compat::{inspect, size};
 use serde_json::Value;
 
+use crate::commands::docker::stack::waiting::Revisions;
 use crate::commands::docker::stack::{DeployedStack, WORKLOAD_KINDS, list};
 use crate::commands::docker::volume::moves;
 use crate::commands::kubernetes::resources;
@@ -336,14 +337,19 @@ impl<'a> Directories<'a> {
     }
 
     /// Runs once the workloads reach the directories through the claims, which lets a conversion stop and restart them.
-    pub async fn fill_used(&self, stack: &Stack, timeout: Duration) -> Result<(), CommandError> {
+    pub async fn fill_used(
+        &self,
+        stack: &Stack,
+        revisions: &Revisions<'_>,
+        timeout: Duration,
+    ) -> Result<(), CommandError> {
         let Some(request) = self.request else { return Ok(()) };
 
         for volume in self.unfilled_volumes().filter(|volume| volume.is_in_use) {
             // Until then, an update may still be rolled back.
             for service in &stack.services {
                 if inspect::claims(&service.workload.0).any(|claim| claim == volume.claim.name()) {
-                    self.deployed.wait_for(service, Condition::Healthy, timeout).await?;
+                    revisions.wait_for(&service.name, Condition::Healthy).await?;
                 }
             }
 

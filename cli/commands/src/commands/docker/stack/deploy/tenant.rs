@@ -1,9 +1,11 @@
 //! Adapts the names that Compose makes up to a user who has rights only in a namespace.
 
 use api::Object;
+use api::containers::sandbox::Sandbox;
 use api::network::{self, DEFAULT};
+use api::stacks::TASKS_PREFIX;
 use api::typed::{Namespace, Network};
-use docker_compat::stack::find;
+use docker_compat::stack::{Stack, find};
 use serde_json::{Value, json};
 
 use crate::commands::CommandError;
@@ -85,6 +87,37 @@ pub(super) async fn choose_network(
     // The user may be unable to list it.
     if find(existing, Network::KIND.kind, home).is_none() {
         existing.push(Object(json!({"kind": Network::KIND.kind, "metadata": {"name": home}, "spec": {}})));
+    }
+
+    Ok(())
+}
+
+/// Leaves out the names that the user may not add to the default network. A stack that has them keeps them.
+pub(super) async fn omit_reserved_names(
+    deployed: DeployedStack<'_>,
+    stack: &mut Stack,
+    existing: &[Object],
+) -> Result<(), CommandError> {
+    let has_reserved_name = |workload: &Object| {
+        let pod = Object(workload.0["spec"]["template"].clone());
+        let endpoints = Sandbox::of(&pod).unwrap_or_default().endpoints(&pod, "");
+        let endpoints = endpoints.iter().filter(|endpoint| endpoint.network == DEFAULT);
+
+        let mut aliases = endpoints.flat_map(|endpoint| &endpoint.aliases);
+        aliases.any(|alias| alias.starts_with(TASKS_PREFIX))
+    };
+    let adds_one = |workload: &Object| {
+        has_reserved_name(workload)
+            && !find(existing, workload.kind(), workload.name()).is_some_and(has_reserved_name)
+    };
+
+    if stack.services.iter().any(|service| adds_one(&service.workload))
+        && !own::is_allowed_for(deployed.client, "use", "networks", DEFAULT).await?
+    {
+        stack.omit_task_names();
+        stack.warnings.push(format!(
+            "names like {TASKS_PREFIX}SERVICE do not resolve in the network {DEFAULT}: use SERVICE, which resolves to the same pods there"
+        ));
     }
 
     Ok(())

@@ -17,9 +17,6 @@ upgrade_during_rotation() {
     create_gateway
     create_ledger
     within 60 "the rotation reaches its overlap" quietly 1 "skein cluster rotate --timeout ${PATIENCE}m"
-
-    # The first deploy after a rotation replaces the pods that mount a secret, with or without an upgrade.
-    quietly 1 skein stack deploy -c compose.yaml --wait office
     within 60 "everything answers" previous_inventory >/dev/null
     before=$(previous_inventory)
 
@@ -28,11 +25,12 @@ upgrade_during_rotation() {
     is_intact "the upgrade" previous_inventory "$before"
     with_old_cli is_intact "the upgrade, for the old CLI" previous_inventory "$before"
 
-    with_old_cli quietly 1 skein stack deploy -c compose.yaml --wait office
+    # The old CLI takes a secret that a rotation has encrypted again for changed. `upgrade::from_7deed22` deploys with it.
     quietly 1 skein stack deploy -c compose.yaml --wait office
-    expect "$check: containers after both CLIs have deployed the stack again" "$(processes)" "$running"
+    expect "$check: containers after the stack was deployed again" "$(processes)" "$running"
 
     finish_rotation
+    quietly 1 skein stack deploy -c compose.yaml --wait office
     is_intact "the rotation" previous_inventory "$before"
     expect "$check: containers after the rotation" "$(processes)" "$running"
 

@@ -28,7 +28,7 @@ use crate::support::world::{World, pod, web_deployment};
 use crate::workloads::postgres::INSERT_LOOP;
 
 /// Copies an installed program to a node's /srv. Its path is relative to the cache.
-fn copy_program(world: &World, path: &str, index: usize) {
+pub fn copy_program(world: &World, path: &str, index: usize) {
     let from = images::cache().join(path);
     let to = world.host(index).srv_path();
     let copy_status = std::process::Command::new("cp").arg("-rL").args([from, to]).status();

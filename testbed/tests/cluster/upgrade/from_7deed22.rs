@@ -272,3 +272,29 @@ fn stack_keeps_its_pods_and_slots_and_can_be_rolled_back() {
     shop.roll_queue("undo --to-revision 1");
     assert_eq!(shop.read_queue(), RELEASED_OUTPUT);
 }
+
+#[test]
+fn first_rebuild_after_the_upgrade_can_be_rolled_back() {
+    let world = &cluster_of_release(FIFTH_RELEASE);
+    let shop = Shop::write_files(world);
+    let build = |version: &str| {
+        let dockerfile = format!(r"FROM base:1\nRUN echo {version} >/version\n");
+        shop.run(&format!("printf '{dockerfile}' >Dockerfile; skein build -t small:1 ."));
+    };
+
+    shop.run("skein tag small:1 base:1");
+    build("one");
+    shop.deploy(OLD_BINARY);
+
+    upgrade(world, 0, false);
+    let plan = shop.run(&format!("{NEW_BINARY} stack deploy --ship-files --dry-run shop 2>&1"));
+    assert!(plan.contains("until every node runs skein 0.5.0") && !plan.contains(" changed"), "{plan}");
+
+    finish_upgrade(world);
+    build("two");
+    shop.deploy(NEW_BINARY);
+    assert_eq!(shop.in_queue("cat /version"), "two\n");
+
+    shop.roll_queue("undo");
+    assert_eq!(shop.in_queue("cat /version"), "one\n");
+}

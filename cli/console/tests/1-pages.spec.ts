@@ -71,7 +71,8 @@ for (const colorScheme of ["light", "dark"] as const) {
         await expect(page.getByRole("main"), path).toContainText(text);
         await screenshot(page, `${colorScheme}-${width}/${path.replaceAll("/", "_") || "overview"}`);
         await expectToFit(page, path);
-        await expect(page.locator("main img")).toHaveCount(0);
+        // The editor puts an empty image beside its placeholder.
+        await expect(page.locator("main img:not(.cm-widgetBuffer)")).toHaveCount(0);
       }
     });
   }

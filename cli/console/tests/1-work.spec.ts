@@ -1,7 +1,7 @@
 // Daily work: causes, usage, a workload's logs, manifests, ConfigMaps, stacks, backups and the search.
 
 import { GATEWAY, PAYMENTS, skein, STACK } from "./cluster";
-import { button, confirm, expect, region, row, screenshot, test, visit } from "./fixtures";
+import { button, confirm, enter, expect, expectText, region, row, screenshot, test, textOf, visit } from "./fixtures";
 
 const configMap = (name: string, value: string) =>
   `apiVersion: v1\nkind: ConfigMap\nmetadata: { name: ${name} }\ndata: { key: ${value} }\n`;
@@ -147,34 +147,34 @@ test("manifests are applied only after a dry run, and the text is never lost", a
     "apiVersion: v1\nkind: Widget\nmetadata: { name: w }\n",
     "a: [\n",
   ];
-  await editor.fill(broken.join("---\n"));
+  await enter(editor, broken.join("---\n"));
   await expect(button(page, "Apply")).toBeDisabled();
   await button(page, "Dry run").click();
   await expect(result).toContainText(/3 of 4 objects would fail.*document 2, line \d+.*dta.*Widget.*document 4/s);
   await expect(button(page, "Apply")).toBeDisabled();
   await screenshot(page, "apply-errors");
   await page.reload();
-  await expect(editor).toHaveValue(broken.join("---\n"));
+  await expectText(editor, broken.join("---\n"));
 
-  await editor.fill(configMap("first", "a"));
+  await enter(editor, configMap("first", "a"));
   await page
     .locator("[type=file]")
     .setInputFiles({ name: "a.yaml", mimeType: "text/yaml", buffer: Buffer.from(secret) });
-  await expect(editor).toHaveValue(`${configMap("first", "a")}---\n${secret}`);
+  await expectText(editor, `${configMap("first", "a")}---\n${secret}`);
   await button(page, "Dry run").click();
   await expect(result).toContainText(/ConfigMap shop\/first.*Will be created.*Secret shop\/pasted/s);
   expect(skein("get configmaps,secrets -n shop -o name")).not.toMatch(/first|pasted/);
   await expect(result).not.toContainText(new RegExp(`swordfish|${btoa("swordfish")}`));
   await button(page, "Apply").click();
   await expect(result).toContainText("Applied 2 objects");
-  expect(skein("apply -n shop -f -", await editor.inputValue())).toMatch(/^configmap\/first unchanged/);
+  expect(skein("apply -n shop -f -", await textOf(editor))).toMatch(/^configmap\/first unchanged/);
   expect(await page.evaluate(() => JSON.stringify(sessionStorage))).not.toContain("swordfish");
 
-  await editor.fill(configMap("first", "changed"));
+  await enter(editor, configMap("first", "changed"));
   await button(page, "Dry run").click();
   await expect(result).toContainText(/Will be changed.*- +key: a.*\+ +key: changed/s);
   await screenshot(page, "apply-changes");
-  await editor.fill(configMap("first", "unchecked"));
+  await enter(editor, configMap("first", "unchecked"));
   await expect(button(page, "Apply")).toBeDisabled();
 });
 

@@ -76,7 +76,9 @@ test("the server checks the session, the host, the origin and the route", async 
   const policy = (await page.request.get(origin)).headers()["content-security-policy"];
   expect(policy).toMatch(/^default-src 'none'; script-src 'self';/);
   expect(policy).not.toContain("unsafe");
-  expect(await (await page.request.get(`${origin}/licenses.txt`)).text()).toMatch(/@xterm\/xterm .*preact .*uplot /s);
+  expect(await (await page.request.get(`${origin}/licenses.txt`)).text()).toMatch(
+    /@codemirror\/view .*@xterm\/xterm .*preact .*uplot /s,
+  );
 });
 
 test("a viewer of one namespace gets a usable console, until the credential is revoked", async ({ page, open }) => {
@@ -98,6 +100,7 @@ test("a viewer of one namespace gets a usable console, until the credential is r
     "pods/shop/db-0/terminal": "You do not have permission to run commands",
     problems: "No problems",
     secrets: "You do not have permission to list secrets",
+    "stacks/shop/any/update": "You do not have permission to read the stack's Secrets",
     notifications: "You do not have permission to see notifications.",
     backups: "You do not have permission to see backups.",
     apply: "You do not have permission to change objects in the namespace shop.",

@@ -3,7 +3,7 @@
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { createInterface } from "node:readline";
-import { test as base, expect, type Page } from "@playwright/test";
+import { test as base, expect, type Locator, type Page } from "@playwright/test";
 import { SKEIN, SOCKET } from "./cluster";
 
 export { expect };
@@ -69,9 +69,24 @@ export async function confirm(page: Page, name: string) {
   await expect(page.getByRole("dialog")).toHaveCount(0);
 }
 
+/** Replaces a YamlEditor's text. With `fill`, the text could arrive before the editor has noticed the selection. */
+export async function enter(editor: Locator, text: string) {
+  await expect(editor).toBeEditable();
+  await editor.press("ControlOrMeta+a");
+  await editor.page().keyboard.insertText(text);
+}
+
+/** The lines that a YamlEditor has rendered, which are all those of a short text. */
+export const textOf = (editor: Locator) =>
+  editor.evaluate((content) =>
+    content.querySelector(".cm-placeholder") ? "" : [...content.children].map((line) => line.textContent).join("\n"),
+  );
+
+export const expectText = (editor: Locator, text: string) => expect.poll(() => textOf(editor)).toBe(text);
+
 /** Nothing is cut off, and only logs and code scroll sideways. */
 export async function expectToFit(page: Page, message: string) {
-  const boxes = page.locator("html, main, .bar, .card, .node, .tile, .rows, th, td, .badge, .pod span");
+  const boxes = page.locator("html, main, dialog, .bar, .card, .node, .tile, .rows, th, td, .badge, .pod span");
   const overflowing = (all: Element[]) =>
     all.filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.className || one.textContent);
   expect.soft(await boxes.evaluateAll(overflowing), message).toEqual([]);

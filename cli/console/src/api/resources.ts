@@ -48,6 +48,9 @@ export const BACKUPS = resource("skein.dev/v1", "Backup", false);
 
 export const WORKLOADS = [DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, REPLICA_SETS, JOBS, CRON_JOBS];
 
+/** The label whose value names an object's stack. */
+export const STACK = "skein.dev/stack";
+
 export function groupOf({ apiVersion }: { apiVersion: string }) {
   return apiVersion.split("/").at(-2) ?? "";
 }

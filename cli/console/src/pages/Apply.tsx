@@ -11,6 +11,7 @@ import { FORBIDDEN } from "../ui/Action";
 import { Badge, Card, Link, Note, Page, withoutEscapes } from "../ui/basics";
 import { Diff } from "../ui/Diff";
 import { removeFromStorage, useDraft } from "../ui/drafts";
+import { YamlEditor } from "../ui/YamlEditor";
 
 const DRAFT = "apply";
 const TIMEOUT_MS = 600_000;
@@ -134,11 +135,6 @@ function useMayChange(namespace: string) {
   return refused !== namespace;
 }
 
-/** Where the cursor is, because errors name lines. */
-export function lineOf({ value, selectionStart }: HTMLTextAreaElement) {
-  return value.slice(0, selectionStart).split("\n").length;
-}
-
 export function ApplyPage() {
   const [text = "", setText] = useDraft(DRAFT);
   const namespace = useStore(scope) || "default";
@@ -205,17 +201,13 @@ export function ApplyPage() {
             <span class="count">Line {line}</span>
           </header>
           {fileError && <Note tone="bad">{fileError}</Note>}
-          <textarea
-            class="code"
-            aria-label="Manifests"
+          <YamlEditor
+            label="Manifests"
             placeholder="Paste manifests, separated by ---"
-            spellcheck={false}
-            wrap="off"
             readOnly={isBusy}
             value={text}
-            onInput={(event) => setText(event.currentTarget.value || undefined)}
-            onKeyUp={(event) => setLine(lineOf(event.currentTarget))}
-            onClick={(event) => setLine(lineOf(event.currentTarget))}
+            onInput={(text) => setText(text || undefined)}
+            onLine={setLine}
           />
           <p class="footnote">Objects without a namespace go to {namespace}.</p>
         </section>

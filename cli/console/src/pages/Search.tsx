@@ -13,6 +13,7 @@ import {
   REPLICA_SETS,
   type Resource,
   SERVICES,
+  STACK,
   WORKLOADS,
 } from "../api/resources";
 import type { ApiObject, GatewayRoute } from "../api/types";
@@ -21,7 +22,6 @@ import { href, scope, stackHref } from "../router";
 import { useStore } from "../store";
 import { Icon } from "../ui/Icon";
 import { useRouteKinds } from "./Routes";
-import { STACK } from "./Stacks";
 
 const SHOWN_RESULTS = 50;
 /** Among equally good matches, earlier kinds come first. */
@@ -186,8 +186,8 @@ export function Search({ pages }: { pages: Destination[] }) {
   const [isOpen, setOpen] = useState(false);
   useLayoutEffect(() => {
     const open = (event: KeyboardEvent) => {
-      // In a shell, Ctrl+K deletes the rest of the line.
-      const isTaken = (event.target as Element).closest("dialog, .terminal-frame");
+      // In a shell, Ctrl+K deletes the rest of the line. On macOS, it does so in the editor too.
+      const isTaken = event.defaultPrevented || (event.target as Element).closest("dialog, .terminal-frame");
       if (event.key !== "k" || !(event.ctrlKey || event.metaKey) || isTaken) return;
       event.preventDefault();
       setOpen(true);

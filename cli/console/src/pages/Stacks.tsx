@@ -6,7 +6,7 @@ import { type Snapshot, useCollection, useCollections } from "../api/collection"
 import { type Problems, useProblems } from "../api/diagnosis";
 import { request } from "../api/http";
 import { total } from "../api/metrics";
-import { CLAIMS, DAEMON_SETS, DEPLOYMENTS, JOBS, PODS, SERVICES } from "../api/resources";
+import { CLAIMS, DAEMON_SETS, DEPLOYMENTS, JOBS, PODS, SERVICES, STACK } from "../api/resources";
 import type { Service, Workload } from "../api/types";
 import { compare, groupBy } from "../model/format";
 import { type Health, progress, severity } from "../model/health";
@@ -23,7 +23,6 @@ import { SelectedPods } from "./Pods";
 import { Claims } from "./Volumes";
 import { useWorkloadUsage, workloadColumns, workloadHealth } from "./Workloads";
 
-export const STACK = "skein.dev/stack";
 const SERVICE = "skein.dev/service";
 const KINDS = [DEPLOYMENTS, DAEMON_SETS, JOBS];
 /** A removal waits until the stack's pods have left its networks. */

@@ -13,9 +13,10 @@ import {
   labelSelector,
   objectPath,
   PODS,
-  REPLICA_SETS,
   refersTo,
+  REPLICA_SETS,
   type Resource,
+  STACK,
   STATEFUL_SETS,
   WORKLOADS,
 } from "../api/resources";
@@ -33,7 +34,6 @@ import { toYaml } from "../ui/Yaml";
 import { Detail } from "./Detail";
 import { MergedLogs } from "./MergedLogs";
 import { SelectedPods } from "./Pods";
-import { STACK } from "./Stacks";
 import { imagesOf, Progress, templateOf, useWorkloadUsage, workloadColumns } from "./Workloads";
 
 const PAUSED = "The rollout is paused. Resume it with 'skein rollout resume'.";

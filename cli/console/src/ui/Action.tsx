@@ -69,7 +69,15 @@ export function Action(props: Props) {
   );
 }
 
-function Dialog({ label, title, danger, run, children, onClose }: Props & { onClose: () => void }) {
+interface DialogProps extends Omit<Props, "obstacle" | "run"> {
+  /** Without it, the dialog can only be closed. */
+  run?: Props["run"];
+  /** What the user is to confirm is not known yet. */
+  isLoading?: boolean;
+  onClose: () => void;
+}
+
+export function Dialog({ label, title, danger, run, isLoading, children, onClose }: DialogProps) {
   const dialog = useRef<HTMLDialogElement>(null);
   const [error, setError] = useState("");
   const [isBusy, setBusy] = useState(false);
@@ -81,7 +89,7 @@ function Dialog({ label, title, danger, run, children, onClose }: Props & { onCl
   const submit = (event: TargetedSubmitEvent<HTMLFormElement>) => {
     event.preventDefault();
     setBusy(true);
-    run(new FormData(event.currentTarget)).then(close, (error) => {
+    run?.(new FormData(event.currentTarget)).then(close, (error) => {
       // The user may have closed the dialog in the meantime.
       if (!dialog.current) toast("bad", messageOf(error));
       setError(messageOf(error));
@@ -96,11 +104,13 @@ function Dialog({ label, title, danger, run, children, onClose }: Props & { onCl
         {error && <Note tone="bad">{error}</Note>}
         <div class="actions">
           <button type="button" onClick={close}>
-            Cancel
+            {run ? "Cancel" : "Close"}
           </button>
-          <button class={danger ? "primary danger" : "primary"} disabled={isBusy}>
-            {label}
-          </button>
+          {run && (
+            <button class={danger ? "primary danger" : "primary"} disabled={isBusy || isLoading}>
+              {label}
+            </button>
+          )}
         </div>
       </form>
     </dialog>

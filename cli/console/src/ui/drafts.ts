@@ -19,6 +19,11 @@ function save(key: string, text?: string) {
   }
 }
 
+export function discardDraft(key: string) {
+  drafts.get(key)?.set(undefined);
+  removeFromStorage(key);
+}
+
 /** The draft, if there is one, and the function that replaces or discards it. A sensitive one stays in memory. */
 export function useDraft(key: string, isSensitive = false) {
   const store = drafts.get(key) ?? new Store(sessionStorage.getItem(storageKey(key)) ?? undefined);

@@ -4,10 +4,12 @@
 //! it a backup. What a backup could not save, it takes over from the previous one.
 
 mod expiry;
+pub mod last_copies;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::skein_v1::{BackupContents, BackupResult, BackupRetention, BackupSummary};
+use api::skein_v1::{BackupContents, BackupResult, BackupRetention, BackupSummary, BackupVolume};
+use api::typed::PersistentVolumeClaim;
 use images::Digest;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -104,12 +106,19 @@ impl Manifest {
         missing: &mut BTreeSet<Digest>,
     ) {
         let exists = |id: &str| snapshots.iter().any(|snapshot| snapshot.id.starts_with(id));
-        for volume in self.contents.volumes.iter_mut().filter(|volume| volume.copy.is_none()) {
-            let previous_volume =
-                previous.contents.volumes.iter().find(|previous_volume| previous_volume.name == volume.name);
-            volume.copy = previous_volume
-                .and_then(|previous_volume| previous_volume.copy.clone())
-                .filter(|copy| exists(&copy.snapshot));
+        for index in 0..self.contents.volumes.len() {
+            let volume = &self.contents.volumes[index];
+            if volume.copy.is_some() {
+                continue;
+            }
+
+            // A conversion or a restore gives a claim another PersistentVolume.
+            let claim_uid = self.claim_uid(volume);
+            let is_same = |other: &&BackupVolume| {
+                other.name == volume.name || (claim_uid.is_some() && previous.claim_uid(other) == claim_uid)
+            };
+            let copy = previous.contents.volumes.iter().filter(is_same).find_map(|other| other.copy.clone());
+            self.contents.volumes[index].copy = copy.filter(|copy| exists(&copy.snapshot));
         }
 
         for (snapshot, blobs) in previous.blobs.iter().filter(|(snapshot, _)| exists(snapshot)) {
@@ -119,6 +128,12 @@ impl Manifest {
                 self.blobs.insert(snapshot.clone(), inherited_blobs);
             }
         }
+    }
+
+    /// Tells a volume's claim from a later one with the same name.
+    pub fn claim_uid(&self, volume: &BackupVolume) -> Option<&str> {
+        let [_, claim] = self.objects.get(&volume.name)?;
+        Some(PersistentVolumeClaim::new(claim).metadata().uid()).filter(|uid| !uid.is_empty())
     }
 
     pub fn result(&self) -> BackupResult {
@@ -283,14 +298,8 @@ pub struct Keep {
     pub calendar: BackupRetention,
 }
 
-/// Removes the cluster's expired backups, but never `current`, whatever the clocks say. Also removes the leftovers of
-/// its unfinished backups, so none may be running.
-pub fn retention(
-    snapshots: &[Snapshot],
-    (cluster, current): (&str, &str),
-    keep: Keep,
-    in_use: &[String],
-) -> Removal {
+/// A cluster's backups, newest first. `current` is the newest, whatever the clocks say.
+pub fn newest_first<'a>(snapshots: &'a [Snapshot], (cluster, current): (&str, &str)) -> Vec<&'a Snapshot> {
     let mut own: Vec<_> =
         backups(snapshots).into_iter().filter(|backup| backup.tag("cluster") == cluster).collect();
 
@@ -301,7 +310,21 @@ pub fn retention(
     });
     own.reverse();
 
-    let expired = expiry::expired(&own, keep);
+    own
+}
+
+/// Removes the cluster's expired backups, but never `current`, or one whose ID is `protected`. Also removes the
+/// leftovers of its unfinished backups, so none may be running.
+pub fn retention(
+    snapshots: &[Snapshot],
+    (cluster, current): (&str, &str),
+    keep: Keep,
+    protected: &BTreeSet<String>,
+    in_use: &[String],
+) -> Removal {
+    let mut expired = expiry::expired(&newest_first(snapshots, (cluster, current)), keep);
+    expired.retain(|backup| !protected.contains(backup.tag("backup")));
+
     removal(snapshots, &expired, in_use, |snapshot| snapshot.tag("cluster") == cluster)
 }
 
@@ -316,7 +339,7 @@ pub fn removal_of(snapshots: &[Snapshot], backup: &Snapshot, in_use: &[String]) 
 
 #[cfg(test)]
 mod tests {
-    use api::skein_v1::{BackupVolume, VolumeCopy};
+    use api::skein_v1::VolumeCopy;
 
     use super::*;
 
@@ -364,8 +387,12 @@ mod tests {
 
         fn retain(&mut self, current: &str, keep: usize, in_use: &[String]) -> String {
             let keep = Keep { last: keep, calendar: BackupRetention::default() };
-            let remaining = self.apply(retention(&self.snapshots, ("a", current), keep, in_use));
-            assert_eq!(retention(&self.snapshots, ("a", current), keep, in_use), Removal::default());
+            let remaining =
+                self.apply(retention(&self.snapshots, ("a", current), keep, &BTreeSet::new(), in_use));
+            assert_eq!(
+                retention(&self.snapshots, ("a", current), keep, &BTreeSet::new(), in_use),
+                Removal::default()
+            );
             remaining
         }
     }
@@ -383,6 +410,38 @@ mod tests {
         assert_eq!(newest_with_claim(&repository.snapshots, &["a".into()], "default/db").unwrap().id, "m8");
         repository.back_up("a", 9, true);
         assert_eq!(repository.retain("9", 1, &[]), "s9 v9 m9");
+    }
+
+    #[test]
+    fn last_copy_follows_its_claim_to_another_volume() {
+        let mut repository = Repository::default();
+        let snapshot = repository.add("v1".into(), tags("a", "1", VOLUME_KIND));
+        let manifest = |name: &str, claim_uid: &str, copy: Option<VolumeCopy>| {
+            let volumes = vec![BackupVolume { name: name.into(), copy, ..BackupVolume::default() }];
+            let objects = [Value::Null, serde_json::json!({"metadata": {"uid": claim_uid}})];
+            let contents = BackupContents { volumes, ..Default::default() };
+
+            Manifest { contents, objects: [(name.into(), objects)].into(), ..Manifest::default() }
+        };
+        let previous = manifest("local", "1", Some(VolumeCopy { snapshot, ..VolumeCopy::default() }));
+
+        for (claim_uid, is_inherited) in [("1", true), ("2", false)] {
+            let mut next = manifest("replicated", claim_uid, None);
+            next.inherit_missing(&previous, &repository.snapshots, &mut BTreeSet::new());
+            assert_eq!(next.contents.volumes[0].copy.is_some(), is_inherited);
+        }
+    }
+
+    #[test]
+    fn protected_backup_outlives_the_retention() {
+        let mut repository = Repository::default();
+        for number in 1..=3 {
+            repository.back_up("a", number, true);
+        }
+
+        let keep = Keep { last: 1, calendar: BackupRetention::default() };
+        let removal = retention(&repository.snapshots, ("a", "3"), keep, &["1".into()].into(), &[]);
+        assert_eq!(repository.apply(removal), "s1 v1 m1 s3 v3 m3");
     }
 
     #[test]

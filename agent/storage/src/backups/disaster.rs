@@ -34,6 +34,8 @@ pub struct FetchedBackup {
     manifest: Manifest,
     /// With the IDs of the backups that have those copies.
     claims_with_newer_copies: BTreeMap<String, String>,
+    /// One for each torn copy.
+    consistency_warnings: Vec<String>,
     /// This machine's directory for volumes.
     volumes_directory: String,
     /// The data keys of the backed-up cluster.
@@ -73,11 +75,21 @@ pub async fn fetch(
     let volumes_directory = config.data.join("volumes").to_string_lossy().into_owned();
     let claims_with_newer_copies = catalog::claims_saved_after(&snapshots, backup);
 
+    let mut consistency_warnings = Vec::new();
+    for saved in &manifest.contents.volumes {
+        let Some(copy) = &saved.copy else { continue };
+
+        let copy = (manifest.contents.id.as_str(), copy);
+        consistency_warnings
+            .extend(restores::consistency_warning(&restic, &snapshots, &saved.claim, copy).await);
+    }
+
     Ok(FetchedBackup {
         restic,
         repository: request.repository,
         manifest,
         claims_with_newer_copies,
+        consistency_warnings,
         volumes_directory,
         keys,
     })
@@ -126,12 +138,7 @@ impl FetchedBackup {
             ));
         }
 
-        for saved in &contents.volumes {
-            let copy = saved.copy.as_ref();
-            warnings.extend(
-                copy.and_then(|copy| restores::consistency_warning(&saved.claim, &contents.id, copy)),
-            );
-        }
+        warnings.extend_from_slice(&self.consistency_warnings);
 
         for volume in store::list(view, PersistentVolume::KIND, None) {
             if !replication::is_replicated(&volume) || successor::is_unfinished(&volume) {

@@ -124,7 +124,8 @@ impl Backups {
                 None => catalog::newest_with_claim(&snapshots, &self.lineage(&view), &label),
             };
             let source = find_source(&restic, manifest_snapshot, &label).await?;
-            result.warnings.extend(consistency_warning(&label, &source.backup, &source.copy));
+            let copy = (source.backup.as_str(), &source.copy);
+            result.warnings.extend(consistency_warning(&restic, &snapshots, &label, copy).await);
             if from.is_none() {
                 result.warnings.extend(source.mismatch_warning(name, &claims));
             }
@@ -266,12 +267,34 @@ fn check_fit(view: &View, claim: Option<&Object>, source: &Source) -> Result<(),
     )))
 }
 
-pub(super) fn consistency_warning(label: &str, backup: &str, copy: &VolumeCopy) -> Option<String> {
-    (copy.consistency == Some(Consistency::Changed)).then(|| {
-        format!(
-            "volume {label} changed while backup {backup} read it, so a database in it may be corrupt: check the data, or restore another backup"
-        )
-    })
+/// Warns of a backup's copy of a claim that is torn, and names the newest earlier one that is not.
+pub(super) async fn consistency_warning(
+    restic: &Restic,
+    snapshots: &[Snapshot],
+    label: &str,
+    (backup, copy): (&str, &VolumeCopy),
+) -> Option<String> {
+    if copy.consistency != Some(Consistency::Changed) {
+        return None;
+    }
+
+    let cluster = catalog::find(snapshots, backup).map_or("", |backup| backup.tag("cluster"));
+    let own_backups = catalog::newest_first(snapshots, (cluster, ""));
+
+    let mut alternative = "restore another backup".to_string();
+    for earlier in own_backups.into_iter().skip_while(|other| other.tag("backup") != backup).skip(1) {
+        if let Ok(Source { backup, copy, .. }) = find_source(restic, Some(earlier), label).await
+            && copy.consistency != Some(Consistency::Changed)
+        {
+            alternative =
+                format!("restore its last consistent copy, of {:.0}, from backup {backup}", copy.time);
+            break;
+        }
+    }
+
+    Some(format!(
+        "volume {label} changed while backup {backup} read it, so a database in it may be corrupt: check the data, or {alternative}"
+    ))
 }
 
 /// The claim's class decides. One that is missing may yet be created as it was.

@@ -9,7 +9,7 @@ use agent_disks::images::digests;
 use agent_members::recovery::backup;
 use agent_objects::objects::holds;
 use api::skein_v1::{BackupContents, BackupResult, BackupRun, Consistency, VolumeCopy};
-use api::typed::Image;
+use api::typed::{Image, PersistentVolumeClaim};
 use futures_util::future::join_all;
 use images::Digest;
 use jiff::Timestamp;
@@ -18,7 +18,8 @@ use serde_json::json;
 use tokio::sync::Semaphore;
 use tracing::debug;
 
-use super::catalog::{self, Keep, Manifest};
+use super::catalog::last_copies::Search;
+use super::catalog::{self, Keep, Manifest, Snapshot};
 use super::jobs::{Job, SavedBlobs, SavedVolumes};
 use super::restic::Restic;
 use super::selection::{self, Group};
@@ -94,7 +95,7 @@ pub async fn run_backup(
     };
 
     // Also after a failure, whose leftovers may be what fills the repository.
-    let retention_result = apply_retention(backups, &restic, id).await;
+    let retention_result = apply_retention(backups, &restic, id, save_result.as_ref().ok()).await;
     let mut outcome = Outcome::new(id.into(), started, save_result.map_err(|error| error.to_string()));
     if let Err(error) = retention_result {
         outcome.run.warnings.push(format!("old backups were not removed: {error}"));
@@ -349,7 +350,12 @@ async fn save_blobs(
 }
 
 /// Removes the expired backups, and what unfinished ones left.
-async fn apply_retention(backups: &Backups, restic: &Restic, current: &str) -> Result<(), BackupError> {
+async fn apply_retention(
+    backups: &Backups,
+    restic: &Restic,
+    current: &str,
+    saved: Option<&Manifest>,
+) -> Result<(), BackupError> {
     let snapshots = restic.snapshots_for_removal().await?;
     let view = backups.linearizable_view().await?;
     let Some(in_use) = super::snapshots_in_use(&view) else { return Ok(()) };
@@ -359,14 +365,57 @@ async fn apply_retention(backups: &Backups, restic: &Restic, current: &str) -> R
     let keep = Keep { last: settings.schedule.keep, calendar: settings.retention };
     let may_prune = History::from_view(&view).may_prune(clock::agreed().as_second())
         && !backups.has_abandoned.load(Ordering::Relaxed);
+    let search = Search::new(saved_claim_uids(&view, &snapshots));
     drop(view);
 
     // A node that was lost during this backup has left its lock.
     restic.unlock().await?;
-    super::forget_snapshots(restic, &catalog::retention(&snapshots, (cluster, current), keep, &in_use))
-        .await?;
+
+    let own_backups = catalog::newest_first(&snapshots, (cluster, current));
+    let protected = find_last_copies(restic, search, &own_backups, saved).await;
+    super::forget_snapshots(
+        restic,
+        &catalog::retention(&snapshots, (cluster, current), keep, &protected, &in_use),
+    )
+    .await?;
     if may_prune {
         restic.prune().await?;
     }
     Ok(())
+}
+
+/// The claims that still exist, and under whose names the repository has copies.
+fn saved_claim_uids(view: &View, snapshots: &[Snapshot]) -> Vec<String> {
+    let names: BTreeSet<&str> = snapshots.iter().map(|snapshot| snapshot.tag("claim")).collect();
+    let claims = store::list_shared(view, PersistentVolumeClaim::KIND, None).into_iter();
+    let claims =
+        claims.filter(|claim| names.contains(format!("{}/{}", claim.namespace(), claim.name()).as_str()));
+
+    claims.map(|claim| claim.uid().into()).collect()
+}
+
+/// Reads no manifest if the one that was just `saved` has a consistent copy of each claim.
+async fn find_last_copies(
+    restic: &Restic,
+    mut search: Search,
+    backups: &[&Snapshot],
+    saved: Option<&Manifest>,
+) -> BTreeSet<String> {
+    for backup in backups {
+        if search.is_complete() {
+            break;
+        }
+
+        let id = backup.tag("backup");
+        if let Some(manifest) = saved.filter(|manifest| manifest.contents.id == id) {
+            search.add(manifest);
+        } else if let Ok(manifest) = super::read_manifest(restic, backup).await {
+            search.add(&manifest);
+        } else {
+            // It may be the one.
+            search.found.insert(id.into());
+        }
+    }
+
+    search.found
 }

@@ -271,10 +271,12 @@ impl History {
         for volume in contents.volumes.iter().filter(|volume| volume.problem.is_none()) {
             let Some(consistency) = volume.copy.as_ref().and_then(|copy| copy.consistency) else { continue };
 
-            if consistency != Consistency::Changed {
-                self.changed.remove(&volume.name);
-            } else if self.changed.len() < MAX_STORED_VOLUMES {
+            if consistency == Consistency::Changed && self.changed.len() < MAX_STORED_VOLUMES {
                 self.changed.insert(volume.name.clone());
+            }
+            // A restore of the cluster uses the copy in its full backup.
+            if consistency != Consistency::Changed && !contents.volumes_only {
+                self.changed.remove(&volume.name);
             }
         }
     }
@@ -424,7 +426,8 @@ mod tests {
         assert_eq!(back_up(false, "a", Some(Consistency::Changed)), "a");
         assert_eq!(back_up(true, "b", Some(Consistency::Changed)), "ab");
         assert_eq!(back_up(false, "a", None), "a");
-        assert_eq!(back_up(true, "a", Some(Consistency::Instant)), "");
+        assert_eq!(back_up(true, "a", Some(Consistency::Instant)), "a");
+        assert_eq!(back_up(false, "a", Some(Consistency::Instant)), "");
     }
 
     #[test]

@@ -83,6 +83,8 @@ test_stage programs 15 setup-programs "shipped cluster-tests program-tests peer-
     "Third-party programs, such as Helm, Traefik, BIND and Prometheus" 'test(/^(programs|operations::cluster_file)::/)'
 test_stage deploys 8 setup-programs "shipped cluster-tests peer-versions" \
     "Deploys and rollbacks keep their images and one writer, with Compose and PostgreSQL" 'test(/^deploys::/)'
+test_stage deletions 12 setup-programs "shipped cluster-tests peer-versions" \
+    "Deletions keep what is needed, latent faults are listed, and 100 versions fit on small disks" 'test(/^deletions::/)'
 # Keep this below the others of its kind.
 stage waits 15 "binaries test-programs" "shipped cluster-tests" "All other slow tests, such as key rotation under faults and 257 nodes" \
     "make test ARGS=\"--ignore-default-filter -E '$unselected_tests and not test(/^upgrade::from_/)'\""
@@ -211,7 +213,7 @@ done
 vm_stage vm-cgroup2-kernel 23 test-programs "runtime netlink kernel-tests vm-hosts" "The kernel tests on Debian 13's kernel, with AppArmor" cgroup2-kernel
 
 # The parts of the gate.
-group slow upgrade-7deed22 postgres deploys nginx sabotage waits
+group slow upgrade-7deed22 postgres deploys deletions nginx sabotage waits
 group peers parity parity-docker clients console rustdoc
 group vm-systemd vm-upgrade-previous vm-lifecycle
 

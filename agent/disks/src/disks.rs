@@ -5,7 +5,9 @@
 
 pub mod deleted_logs;
 pub mod garbage;
+pub mod holdings;
 pub mod pinned;
+mod settling;
 pub mod space;
 pub mod store_space;
 
@@ -21,13 +23,14 @@ use agent_objects::objects::delete::DeleteOptions;
 use agent_objects::objects::{Objects, Target};
 use api::typed::{Pod, PodPhase, ReplicaSet, Toleration, TolerationOperator};
 use api::{Object, keys};
-use raft_store::View;
+use raft_store::{Revision, View};
 use runtime::Runtime;
 use tokio::sync::watch;
 use tracing::warn;
 
 use crate::images::Images;
-use garbage::Scope;
+use garbage::{Outcome, Scope};
+use holdings::Holdings;
 pub use space::{Resource, Supply, reserve_and_free, shortage_message};
 
 /// Kubernetes' name for the taint that keeps new pods away.
@@ -38,66 +41,152 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Checks between two garbage collections while disk space is low.
 const CHECKS_PER_COLLECTION: u32 = 12;
 
+/// What a node reports about its disks. Each message ends with what holds the space.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DiskState {
+    /// Why the node starts no pods.
+    pub shortage: Option<String>,
+    /// That will soon be the case.
+    pub warning: Option<String>,
+}
+
+struct Monitor {
+    images: Arc<Images>,
+    runtime: Arc<Runtime>,
+    image_changes: watch::Receiver<Revision>,
+    /// Without the holdings.
+    state: DiskState,
+    /// Empty while there is enough space.
+    holdings: String,
+    /// The scope of the last complete collection, and the checks since then.
+    last_collection: Option<(Scope, u32)>,
+    checks_by_waiting_pod: BTreeMap<String, u32>,
+}
+
 /// Publishes which disk is low on space, if any, until the process ends.
-pub fn watch(images: Arc<Images>, runtime: Arc<Runtime>) -> watch::Receiver<Option<String>> {
-    let (sender, receiver) = watch::channel(None);
+pub fn watch(images: Arc<Images>, runtime: Arc<Runtime>) -> watch::Receiver<DiskState> {
+    let (sender, receiver) = watch::channel(DiskState::default());
     clock::spawn(pinned::run(images.clone()));
     clock::spawn(garbage::run(runtime.clone(), images.clone()));
 
+    let mut monitor = Monitor {
+        image_changes: settling::watch(images.clone()),
+        images,
+        runtime,
+        state: DiskState::default(),
+        holdings: String::new(),
+        last_collection: None,
+        checks_by_waiting_pod: BTreeMap::new(),
+    };
+
     clock::spawn(async move {
-        let cluster = &images.cluster;
-        let mut checks_by_waiting_pod = BTreeMap::new();
-        let mut checks_under_pressure = 0u32;
-        let mut is_recheck = false;
         loop {
-            images.catalog.uploads.expire_idle(clock::millis());
-            let data = cluster.config.data.clone();
-            let previous_shortage = sender.borrow().clone();
+            monitor.images.catalog.uploads.expire_idle(clock::millis());
+            monitor.measure().await;
 
-            // A disk that hangs keeps its last result.
-            if let Ok(shortage) =
-                clock::blocking(move || shortage_message(&data, previous_shortage.is_some())).await
-            {
-                // These logs go first, and that may be enough.
-                if shortage.is_some()
-                    && deleted_logs::erase_all(&runtime).await
-                    && !std::mem::replace(&mut is_recheck, true)
-                {
-                    continue;
-                }
+            let state = monitor.report();
+            sender.send_if_modified(|current| std::mem::replace(current, state.clone()) != state);
 
-                is_recheck = false;
-                sender.send_if_modified(|current| std::mem::replace(current, shortage.clone()) != shortage);
-            }
-
-            let store_full = cluster.store.disk_full();
-            let reason = sender
-                .borrow()
-                .clone()
-                .or_else(|| store_full.borrow().then(|| "the store's disk is full".into()));
-            match reason {
-                None => {
-                    checks_by_waiting_pod.clear();
-                    checks_under_pressure = 0;
-                    images.collection_health.lock().pressure_ended();
-                }
-                Some(reason) => {
-                    deleted_logs::erase_all(&runtime).await;
-                    if checks_under_pressure.is_multiple_of(CHECKS_PER_COLLECTION) {
-                        garbage::collect(&runtime, &images, Scope::Pressure).await;
-                    }
-
-                    checks_under_pressure += 1;
-                    checks_by_waiting_pod =
-                        handle_waiting_pods(cluster, &images.objects, &checks_by_waiting_pod, &reason).await;
-                }
-            }
-
+            monitor.relieve().await;
             clock::tick(CHECK_INTERVAL).await;
         }
     });
 
     receiver
+}
+
+impl Monitor {
+    async fn measure(&mut self) {
+        let previous = self.state.clone();
+        self.read_disks(&previous).await;
+
+        // These logs go first, and that may be enough.
+        if self.state.shortage.is_some() && deleted_logs::erase_all(&self.runtime).await {
+            self.read_disks(&previous).await;
+        }
+
+        if self.state == DiskState::default() {
+            self.holdings.clear();
+        } else if self.holdings.is_empty() {
+            self.read_holdings().await;
+        }
+    }
+
+    /// A disk that hangs keeps its last result.
+    async fn read_disks(&mut self, previous: &DiskState) {
+        let data = self.images.cluster.config.data.clone();
+        let previous = previous.clone();
+
+        let reading = clock::blocking(move || DiskState {
+            shortage: shortage_message(&data, previous.shortage.is_some()),
+            warning: space::warning_message(&data, previous.warning.is_some()),
+        });
+        if let Ok(state) = reading.await {
+            self.state = state;
+        }
+    }
+
+    async fn read_holdings(&mut self) {
+        let view = self.images.cluster.store.view();
+        let store = self.images.store.clone();
+
+        if let Ok(shares) = clock::blocking(move || Holdings::of(&view).shares(|blob| store.has(blob))).await
+        {
+            self.holdings = holdings::describe(&shares);
+        }
+    }
+
+    fn report(&self) -> DiskState {
+        let with_holdings = |message: &String| format!("{message}. {}", self.holdings);
+        let shortage = self.state.shortage.as_ref().map(with_holdings);
+        let warning = self.state.warning.as_ref().filter(|_| shortage.is_none()).map(with_holdings);
+
+        DiskState { shortage, warning }
+    }
+
+    async fn relieve(&mut self) {
+        let is_store_full = *self.images.cluster.store.disk_full().borrow();
+        let reason =
+            self.state.shortage.clone().or_else(|| is_store_full.then(|| "the store's disk is full".into()));
+
+        let Some(reason) = reason else {
+            self.checks_by_waiting_pod.clear();
+            self.images.collection_health.lock().pressure_ended();
+
+            if self.state.warning.is_some() {
+                self.collect_if_due(Scope::LowSpace).await;
+            } else {
+                self.last_collection = None;
+            }
+            return;
+        };
+
+        deleted_logs::erase_all(&self.runtime).await;
+        self.collect_if_due(Scope::Pressure).await;
+
+        let Images { cluster, objects, .. } = &*self.images;
+        self.checks_by_waiting_pod =
+            handle_waiting_pods(cluster, objects, &self.checks_by_waiting_pod, &reason).await;
+    }
+
+    async fn collect_if_due(&mut self, scope: Scope) {
+        if let Some((last_scope, checks)) = &mut self.last_collection
+            && *last_scope == scope
+            && *checks + 1 < CHECKS_PER_COLLECTION
+            && !self.image_changes.has_changed().unwrap_or(false)
+        {
+            *checks += 1;
+            return;
+        }
+
+        self.image_changes.mark_unchanged();
+        let outcome = garbage::collect(&self.runtime, &self.images, scope).await;
+        self.last_collection = (outcome != Outcome::Deferred).then_some((scope, 0));
+
+        if outcome != Outcome::Deferred && !self.holdings.is_empty() {
+            self.read_holdings().await;
+        }
+    }
 }
 
 /// Reports the pods that have waited for more than one check, and deletes those that will be recreated

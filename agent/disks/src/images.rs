@@ -11,7 +11,7 @@ mod foreign;
 mod incoming;
 pub mod logins;
 pub mod manifests;
-pub(crate) mod origin;
+pub mod origin;
 pub mod platforms;
 pub mod private;
 pub mod progress;
@@ -192,7 +192,8 @@ pub fn is_built_locally(image: &Object) -> bool {
     is_plain && Image::of(image).spec().built()
 }
 
-fn blobs_of(image: &Object) -> Result<Vec<(Digest, u64)>, ImageError> {
+/// The blobs of all of an image's platforms, with their sizes.
+pub fn blobs_of(image: &Object) -> Result<Vec<(Digest, u64)>, ImageError> {
     parse_blobs(Image::of(image).spec().blobs())
 }
 

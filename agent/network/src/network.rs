@@ -89,6 +89,8 @@ pub struct FabricHandle {
     pub conditions: watch::Receiver<Vec<Condition>>,
     /// The addresses that serve NodePorts and host ports. Empty until the first pass.
     pub published_addresses: watch::Receiver<BTreeSet<Ipv4Addr>>,
+    /// Why connections were lately not kept open when a load balancer address came to this node.
+    pub handover_failure: watch::Receiver<Option<String>>,
     /// The newest revision that this node's rules are known to reflect.
     applied: watch::Receiver<Revision>,
     /// The same for its DNS records.
@@ -197,7 +199,14 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
     let (held_sender, held_addresses) = watch::channel(None);
     let (routed_sender, routed_holdings) = watch::channel(routed::Holding::default());
     let (covered_routed_addresses, covered_receiver) = watch::channel(None);
-    spawn(holding::run(sources.store.clone(), sources.me.name.clone(), held_sender, routed_sender));
+    let (failure_sender, handover_failure) = watch::channel(None);
+    spawn(holding::run(
+        sources.store.clone(),
+        sources.me.name.clone(),
+        held_sender,
+        routed_sender,
+        failure_sender,
+    ));
     spawn(routed::run(routed_holdings, covered_receiver));
     spawn(fixed::release_unused(store.clone(), sources.me.node_id()));
     spawn(stable_addresses::allocation::run(store.clone(), sources.me.node_id()));
@@ -228,6 +237,7 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
         commands,
         conditions: conditions_receiver,
         published_addresses: published_receiver,
+        handover_failure,
         applied: applied_receiver,
         dns_revision,
         refresh,

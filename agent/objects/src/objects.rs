@@ -41,6 +41,7 @@ pub mod signer;
 mod signing_requests;
 pub mod token_secrets;
 pub mod unused_claims;
+pub mod users;
 pub mod verbatim;
 mod volume_writers;
 mod webhooks;

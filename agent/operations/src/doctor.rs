@@ -33,6 +33,7 @@ use agent_disks::images::copies::report;
 use agent_members::members::lifecycle::Lifecycle;
 use agent_members::members::{removal, timeout_factor};
 use agent_network::network::{FabricHandle, draining};
+use agent_storage::backups::readiness;
 use futures_util::future::join_all;
 use netfabric::Condition;
 
@@ -45,6 +46,9 @@ pub use test_pods::serve as serve_test_pods;
 
 /// How long to wait for a member's findings.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long to wait for the disk of the backups, which may have to spin up.
+const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long to wait for all members to add a new node to their overlay.
 const OVERLAY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -108,7 +112,7 @@ pub async fn check_cluster(
         reports.iter_mut().find(|(name, _)| name == cluster.name() && !has_joined)
     {
         if revision == 0 {
-            let why = "this node reaches no majority of the voters, so nothing can be changed through it: start the nodes that do not respond, or see 'skein cluster status'";
+            let why = "this node reaches no majority of the voters, so nothing can be changed through it: start the nodes that do not respond. If they are up, this node is cut off: check its network and firewall";
             let why = cluster.store.disk_read_error().unwrap_or_else(|| why.into());
             local_findings.insert(0, Finding::of("quorum", Err(why)));
         }
@@ -189,6 +193,10 @@ pub async fn check_node(
         findings.push(Finding::of("store", Err(fault.to_string())));
     }
 
+    if newcomer.is_none_or(|newcomer_id| newcomer_id == me) {
+        findings.extend(check_backups(cluster).await);
+    }
+
     // With a wrong address, the checks of the paths would blame ports that are open.
     if let Some(fault) = node_address::fault(cluster).await {
         findings.push(fault);
@@ -241,6 +249,15 @@ pub async fn check_node(
     findings.extend(blocking(diagnose).await.unwrap_or_else(check_failure));
 
     findings
+}
+
+async fn check_backups(cluster: &Cluster) -> Vec<Finding> {
+    let restic = readiness::ResticCheck::default().problem(cluster).await;
+    let repository = tokio::time::timeout(REPOSITORY_TIMEOUT, readiness::repository_problem(cluster)).await;
+    let repository = repository
+        .unwrap_or_else(|_| Some("the repository's directory does not respond: check its disk".into()));
+
+    restic.into_iter().chain(repository).map(|problem| Finding::of("backups", Err(problem))).collect()
 }
 
 /// A note if the longest round trip to the other nodes needs a larger timeout factor, or else if one is set.

@@ -8,6 +8,7 @@ mod logins;
 mod paths;
 mod rule_failures;
 pub mod shutdown;
+mod warnings;
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -21,7 +22,7 @@ use agent_cluster::identity::roster;
 use agent_cluster::store::full_disks::{DISK_PRESSURE, STORE_FULL_REASON};
 use agent_cluster::store::{TransactError, TransactionBuilder, read_object};
 use agent_cluster::{clock, hardware};
-use agent_disks::disks;
+use agent_disks::disks::{self, DiskState};
 use agent_disks::images::Images;
 use agent_members::members::clock_check::CLOCK_SUSPECT;
 use agent_members::members::join;
@@ -45,6 +46,7 @@ use tracing::warn;
 use control::features;
 use control::health::{self, Health};
 use control::ingresses::GATEWAY_PORTS;
+use warnings::Warnings;
 
 /// The condition of a node whose network another program's rules drop.
 pub const NETWORK_BLOCKED: &str = "NetworkBlocked";
@@ -90,10 +92,11 @@ struct Problems {
     is_store_disk_low: bool,
     has_disk_hung: bool,
     invalid_logins: Option<String>,
+    warnings: Warnings,
 }
 
 /// Keeps this node's Node object up to date until the process ends.
-pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<String>>) {
+pub async fn run(sources: StatusSources, mut disk_state: watch::Receiver<DiskState>) {
     sources.paths.set_fabric(&sources.fabric);
 
     let cluster = &sources.cluster;
@@ -104,6 +107,7 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
     let mut is_store_disk_low = sources.is_store_disk_low.clone();
     let mut has_disk_hung = disk_hangs::watch(cluster.clone());
     let mut invalid_logins = logins::watch(cluster.clone(), sources.images.clone());
+    let mut warnings = warnings::watch(&sources);
     let mut shutdown = sources.lifecycle.shutdown.subscribe();
     let mut ingress = sources.ingress.subscribe();
     let mut devices = sources.devices.subscribe();
@@ -116,8 +120,15 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
         let view = changes.view();
         let is_member = !sources.lifecycle.is_removed();
         let reports_store_disk = view.version() >= features::DISK_CONDITIONS;
+
+        let DiskState { shortage, warning } = disk_state.borrow().clone();
+        let mut all_warnings = warnings.borrow().clone();
+        all_warnings.extend(warning.map(|message| (api::node_warnings::DISK_FILLING, message)));
+        all_warnings.retain(|_, _| view.version() >= features::NODE_WARNINGS);
+
         let problems = Problems {
-            disk_shortage: shortage.borrow().clone(),
+            disk_shortage: shortage,
+            warnings: all_warnings,
             rules_failure: rules_failure.borrow().clone(),
             is_store_disk_low: reports_store_disk && *is_store_disk_low.borrow(),
             has_disk_hung: reports_store_disk && *has_disk_hung.borrow(),
@@ -143,7 +154,8 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
             Ok(()) = is_store_disk_low.changed() => {}
             Ok(()) = has_disk_hung.changed() => {}
             Ok(()) = invalid_logins.changed() => {}
-            _ = shortage.changed() => {}
+            Ok(()) = warnings.changed() => {}
+            _ = disk_state.changed() => {}
             _ = shutdown.changed() => {}
             _ = ingress.changed() => {}
             _ = devices.changed() => {}
@@ -214,6 +226,7 @@ fn with_current_status(sources: &StatusSources, node: &Object, problems: &Proble
 
     paths::report(&mut updated_node, cluster, &sources.paths.broken_paths.borrow());
     logins::report(&mut updated_node, problems.invalid_logins.as_deref());
+    warnings::report(&mut updated_node, &problems.warnings);
     set_ingress_condition(&mut updated_node, sources.ingress.borrow().as_ref());
     set_clock_condition(&mut updated_node, *cluster.clock_suspicion.borrow());
     annotate_published(

@@ -12,6 +12,7 @@ pub mod devices;
 mod environment;
 pub mod fencing;
 pub(crate) mod host_ports;
+mod killed_processes;
 pub(crate) mod limits;
 mod lost;
 pub mod pod_task;
@@ -20,7 +21,6 @@ pub mod probes;
 pub mod probing;
 pub mod processes;
 mod readiness_gates;
-mod references;
 mod rejection;
 mod replaced;
 mod shared;
@@ -132,6 +132,7 @@ impl Worker {
         let mut applied_revision = self.load_all().await;
         // Only now, because `load_all` removes every pod that has no object.
         spawn(start_check::run(self.host.clone(), self.shared.clone()));
+        spawn(killed_processes::run(self.cluster.clone(), self.host.runtime.clone()));
         if self.cluster.config.evicts_for_storage {
             spawn(pressure::run(self.cluster.clone(), self.host.runtime.clone(), self.shared.clone()));
         }

@@ -1,4 +1,4 @@
-//! Docker's operations on volumes, images and networks, and the pruning of containers.
+//! Docker's operations on volumes, images and networks, and the pruning of containers and revisions.
 //!
 //! The CLI's routes and the Engine API both call these, and differ only in their scope. Independent of HTTP. A route
 //! authorizes what its operation reads; each deletion is authorized here, once its object is known.
@@ -7,6 +7,7 @@ pub(crate) mod containers;
 pub(crate) mod endpoints;
 pub(crate) mod images;
 pub(crate) mod networks;
+pub(crate) mod revisions;
 pub(crate) mod volumes;
 
 use std::sync::Arc;

@@ -13,6 +13,7 @@ mod hooks;
 pub mod jobs;
 pub mod leader;
 pub mod pending;
+pub mod readiness;
 mod requests;
 pub mod restic;
 pub mod restores;
@@ -39,7 +40,7 @@ use api::skein_v1::{
     BACKUP_MAX_PAUSE_ANNOTATION, BackupChange, BackupContents, BackupHealth, BackupPolicyChange,
     BackupRepository, BackupStatus, BackupSummary, ScheduleChange,
 };
-use api::typed::PersistentVolume;
+use api::typed::{ConditionStatus, Node, PersistentVolume};
 use control::directory::{is_moving, volume_node};
 use control::features;
 use futures_util::future::join_all;
@@ -176,7 +177,12 @@ pub fn health(view: &View) -> Option<BackupHealth> {
         agent_cluster::identity::roster::read_members(view).iter().all(|member| member.name != *node)
     };
 
-    let note = match (settings.node.filter(is_removed), is_exposed(view)) {
+    let reported_loss = settings.node.as_ref().and_then(|node| reported_loss(view, node));
+    let removed_node = settings.node.filter(is_removed);
+    health.is_repository_missing = removed_node.is_some() || reported_loss.is_some();
+    health.notes.extend(reported_loss);
+
+    let note = match (removed_node, is_exposed(view)) {
         (Some(node), true) => Some(format!(
             "the backup repository was on {node}, which has been removed: if it was stolen, the backups are with the \
              thief. Run 'skein backup configure --repository' with a new repository and a new password"
@@ -192,6 +198,16 @@ pub fn health(view: &View) -> Option<BackupHealth> {
     Checks::from_view(view).add_to(&mut health);
 
     Some(health)
+}
+
+/// The message of a node that has not found the repository's directory.
+fn reported_loss(view: &View, node: &str) -> Option<String> {
+    let node = store::get_shared(view, Node::KIND, "", node)?;
+    let mut conditions = Node::of(&node).status().conditions();
+    let condition =
+        conditions.find(|entry| entry.type_() == api::node_warnings::BACKUP_REPOSITORY_MISSING)?;
+
+    (condition.status() == ConditionStatus::True).then(|| condition.message().into())
 }
 
 /// The claims whose latest copy is not from one instant, as `NAMESPACE/NAME`, unless they have accepted that since.

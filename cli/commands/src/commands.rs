@@ -15,6 +15,7 @@ mod kubernetes;
 mod listing;
 mod logs;
 mod manual;
+mod needs;
 pub mod parser;
 mod pods;
 mod target;

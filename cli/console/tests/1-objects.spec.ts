@@ -125,6 +125,21 @@ test("a Deployment is deleted with its pods, and a namespace only after typing i
   await expect.poll(() => skein("get namespaces -o name"), { timeout: 90_000 }).not.toContain("doomed");
 });
 
+test("a deletion names who needs the object", async ({ page, open }) => {
+  const container = { name: "c", image: "testbed-busybox:1", envFrom: [{ configMapRef: { name: "needed" } }] };
+  const template = { metadata: { labels: { app: "parked" } }, spec: { containers: [container] } };
+  const spec = { replicas: 0, selector: { matchLabels: { app: "parked" } }, template };
+  apply({ apiVersion: "v1", kind: "ConfigMap", metadata: { name: "needed" } });
+  apply({ apiVersion: "apps/v1", kind: "Deployment", metadata: { name: "parked" }, spec });
+
+  await open();
+  await visit(page, "configmaps/objects/needed");
+  await button(page, "Delete").click();
+  await expect(page.getByRole("dialog")).toContainText("It is needed by deployment objects/parked.");
+  await screenshot(page, "delete-needed");
+  skein("delete -n objects deployment parked");
+});
+
 test("a Secret's values are shown only on request, and never stored in the browser", async ({ page, open }) => {
   const anyForm = new RegExp(`swordfish|${btoa("swordfish")}`);
   apply({ apiVersion: "v1", kind: "Secret", metadata: { name: "login" }, stringData: { password: "swordfish" } });

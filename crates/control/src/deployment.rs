@@ -19,10 +19,12 @@ use super::replica_set::{PodCounts, count_pods};
 use super::revision_images::{self, LAST_IMAGES};
 use super::step::{Context, Step};
 use super::{features, queue, removal, template};
+pub use rollback::TARGET as ROLLBACK_TARGET;
 pub use rolling::Bounds;
 
 const HASH_LABEL: &str = "pod-template-hash";
-const REVISION: &str = "deployment.kubernetes.io/revision";
+/// The annotation with the number of a revision.
+pub const REVISION: &str = "deployment.kubernetes.io/revision";
 /// The prefix of annotations that are not copied from a Deployment to its ReplicaSets.
 const CONTROLLER_PREFIX: &str = "deployment.kubernetes.io/";
 

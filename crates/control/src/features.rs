@@ -150,6 +150,8 @@ pub const RELEASE_0_5: Version = Version(8);
 pub const REVISION_IMAGES: Version = RELEASE_0_5;
 /// A pod that writes to a shared volume stays fenced after its workload is deleted.
 pub const LASTING_FENCES: Version = RELEASE_0_5;
+/// The Node conditions of [`api::node_warnings`], which an older agent would never clear.
+pub const NODE_WARNINGS: Version = RELEASE_0_5;
 
 #[cfg(test)]
 mod tests {

@@ -189,7 +189,8 @@ impl Forecaster {
         }
 
         // The most specific reason is written last.
-        for (pod, reason) in outcome.displaced.iter().chain(&outcome.waiting).chain(&outcome.unschedulable) {
+        let replacements = outcome.unschedulable.iter().chain(&outcome.unstartable);
+        for (pod, reason) in outcome.displaced.iter().chain(&outcome.waiting).chain(replacements) {
             if let Some(forecast) = affected_workloads.get_mut(&workload(cache, pod))
                 && forecast.recovered < forecast.ready
             {

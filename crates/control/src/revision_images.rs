@@ -4,6 +4,8 @@
 //! store key that says which of them a name stands for. Only the cluster writes pins, and only for a name that
 //! resolves to the digest at that moment. So a forged list selects no image that the pod could not run by name.
 
+use std::collections::BTreeSet;
+
 use api::reference::Reference;
 use api::stacks::{self, IMAGE_DIGESTS};
 use api::typed::{Image, Pod, PodTemplateSpec};
@@ -39,6 +41,14 @@ pub fn pinned_digest<'a>(
 pub fn has_digest(image: &Object, digest: &str) -> bool {
     let spec = Image::of(image).spec();
     [spec.digest(), spec.index()].contains(&digest) || spec.platforms().any(|entry| entry.digest() == digest)
+}
+
+/// The digests of an image's index, and of its manifests for each architecture.
+pub fn digests_of(image: &Object) -> BTreeSet<&str> {
+    let spec = Image::of(image).spec();
+    let digests = spec.platforms().map(|platform| platform.digest()).chain([spec.digest(), spec.index()]);
+
+    digests.filter(|digest| !digest.is_empty()).collect()
 }
 
 /// The value of [`LAST_IMAGES`] for a pod. `None` unless all its containers have started.
@@ -97,7 +107,7 @@ pub fn short_id(digest: &str) -> &str {
     id.get(..12).unwrap_or(id)
 }
 
-fn record_named(view: &View, name: &str) -> Option<Object> {
+pub(crate) fn record_named(view: &View, name: &str) -> Option<Object> {
     let reference = Reference::parse(name).ok()?.to_string();
     let prefix = keys::prefix(Image::KIND, None);
 

@@ -2,13 +2,13 @@
 //! why an issuer does not provide or renew it.
 
 use api::skein_v1::Health;
-use api::typed::{self, Secret};
+use api::typed::{self, ConditionStatus, Secret};
 use api::{Kind, Object, certificates, duration};
 use jiff::Timestamp;
 
 use crate::evidence;
 use crate::finding::{Cause, Finding, listed, missing_link, named_link};
-use crate::reader::Reader;
+use crate::reader::{Reader, condition};
 use crate::source::Certificate;
 
 /// A certificate is reported in the last fifth of its lifetime, and at most this long before its end. Issuers
@@ -18,6 +18,8 @@ const MAX_LISTED_NAMES: usize = 5;
 /// The leader repeats a failure every 30 minutes, unless an order is in flight.
 const FAILURE_VALIDITY_SECONDS: i64 = 40 * 60;
 
+const TAKEN_OVER_REMEDY: &str = "cert-manager's definitions have turned the built-in issuer off. Start cert-manager, or delete its definitions";
+
 /// Examines a Certificate, whose status has the result of the last attempt.
 pub fn examine(reader: &Reader<'_>, kind: &Kind, certificate: &Object) -> Finding {
     let finding = evidence::examine(reader, kind, certificate);
@@ -25,7 +27,31 @@ pub fn examine(reader: &Reader<'_>, kind: &Kind, certificate: &Object) -> Findin
         if cause.reason() == "Issuing" { cause.with_health(Health::Progressing) } else { cause }
     });
 
+    let mut causes: Vec<Cause> = causes.collect();
+    if causes.iter().all(|cause| !cause.health().is_fault()) {
+        causes.extend(secret_cause(reader, certificate));
+    }
+
     Finding::new(finding.summary, causes)
+}
+
+/// A condition outlasts the program that has set it.
+fn secret_cause(reader: &Reader<'_>, certificate: &Object) -> Option<Cause> {
+    condition(certificate, "Ready", ConditionStatus::True)?;
+
+    let namespace = certificate.namespace();
+    let secret = typed::Certificate::of(certificate).spec().secret_name();
+    let is_taken_over = reader.is_taken_over(typed::Certificate::KIND);
+
+    let cause = if reader.is_missing(Secret::KIND, namespace, secret) {
+        // The built-in issuer writes it again at once.
+        let health = if is_taken_over { Health::Failing } else { Health::Progressing };
+        Cause::new(health, "MissingCertificate", &format!("Its Secret {secret} does not exist"))
+    } else {
+        expiry_cause(reader, namespace, secret, reader.certificate(namespace, secret)?.validity?)?
+    };
+
+    Some(if is_taken_over { cause.remedy(TAKEN_OVER_REMEDY) } else { cause })
 }
 
 pub fn examine_secret(reader: &Reader<'_>, namespace: &str, name: &str) -> Finding {
@@ -168,6 +194,12 @@ impl Usage<'_> {
                 .remedy("Create it, or correct the annotation that names it")
                 .via(issuer_link)
                 .via(secret_link);
+        }
+
+        // The events of the built-in issuer are obsolete then.
+        if reader.is_taken_over(issuer_kind) {
+            let own_cause = || Cause::degraded("CertificateNotIssued", &absence).remedy(TAKEN_OVER_REMEDY);
+            return self.request_cause(reader).unwrap_or_else(own_cause).via(secret_link);
         }
 
         let mut events = reader.events(self.owner).into_iter();

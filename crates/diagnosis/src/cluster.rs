@@ -116,6 +116,12 @@ fn backups(health: Option<&BackupHealth>) -> Finding {
         return Finding::new("off", [cause.remedy("Run 'skein backup configure'")]);
     };
 
+    if health.is_repository_missing {
+        let cause =
+            Cause::failing("BackupRepositoryMissing", "The repository's directory or its node is gone");
+        return Finding::new("the repository is missing", [cause.remedy("See 'skein backup status'")]);
+    }
+
     let mut finding = last_backup(health);
     let cause = match health.check_result {
         Some(CheckResult::Damaged) => {

@@ -61,6 +61,11 @@ fn causes(reader: &Reader<'_>, pod: &Object, destination: &Destination) -> Vec<C
     causes
 }
 
+/// The cause if a policy keeps a pod from the cluster's DNS, although the pod uses it.
+pub fn dns_policy_blockage(reader: &Reader<'_>, pod: &Object) -> Option<Cause> {
+    dns_blockage(reader, pod).filter(|cause| cause.reason() == "DnsBlockedByPolicy")
+}
+
 fn dns_blockage(reader: &Reader<'_>, pod: &Object) -> Option<Cause> {
     let spec = Pod::of(pod).spec();
     let without_cluster_dns = |why: &str, policy: &str| {

@@ -4,10 +4,10 @@
 
 use api::containers::lifecycle;
 use api::skein_v1::Health;
-use api::typed::{AnyObject, Condition, ConditionStatus};
+use api::typed::{AnyObject, Condition, ConditionStatus, Namespace};
 use api::{Kind, Object};
 
-use crate::finding::{Cause, Finding};
+use crate::finding::{Cause, Finding, named_link};
 use crate::reader::Reader;
 use crate::warnings;
 
@@ -67,7 +67,7 @@ pub fn examine(reader: &Reader<'_>, kind: &Kind, object: &Object) -> Finding {
         causes.push(Cause::failing("NotReady", "Its status has 'ready: false'"));
     }
 
-    causes.extend(deletion_cause(reader, object));
+    causes.extend(deletion_cause(reader, kind, object));
     causes.extend(unobserved_cause(object));
     causes.extend(warnings::cause(reader, object, None));
 
@@ -156,10 +156,16 @@ pub fn quoted(health: Health, entry: Condition<'_>) -> Cause {
     Cause::new(health, reason, &if detail.is_empty() { state } else { format!("{state}: {detail}") })
 }
 
-fn deletion_cause(reader: &Reader<'_>, object: &Object) -> Option<Cause> {
+fn deletion_cause(reader: &Reader<'_>, kind: &Kind, object: &Object) -> Option<Cause> {
     let since = object.meta().deletion_timestamp().timestamp()?;
     if reader.is_within(DELETION_SECONDS, Some(since)) {
         return Some(Cause::progressing("Terminating", "It is being deleted"));
+    }
+
+    if kind == Namespace::KIND
+        && let Some(cause) = blocking_content(reader, object.name())
+    {
+        return Some(cause);
     }
 
     let message = match object.finalizers().join(", ") {
@@ -167,6 +173,23 @@ fn deletion_cause(reader: &Reader<'_>, object: &Object) -> Option<Cause> {
         finalizers => format!("Its deletion waits for the finalizers {finalizers}"),
     };
     Some(Cause::degraded("BlockedByFinalizer", &message))
+}
+
+/// The first object whose finalizers keep its namespace from being deleted.
+fn blocking_content(reader: &Reader<'_>, namespace: &str) -> Option<Cause> {
+    reader.kinds(namespace).into_iter().find_map(|kind| {
+        let index = reader.index(kind, namespace)?;
+        let blocker = index.all().find(|summary| !summary.awaited_finalizers.is_empty())?;
+
+        let message = format!(
+            "Its deletion waits for {} {}, which has the finalizers {}",
+            kind.kind, blocker.name, blocker.awaited_finalizers
+        );
+        let cause = Cause::degraded("BlockedByFinalizer", &message).remedy(
+            "Start the controller that owns them, or remove them from that object's metadata.finalizers",
+        );
+        Some(cause.via(named_link(kind, namespace, &blocker.name, "Terminating")))
+    })
 }
 
 /// The cause if the status describes an earlier version of the spec.

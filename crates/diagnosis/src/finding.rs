@@ -169,12 +169,14 @@ pub struct Finding {
     pub summary: String,
     pub causes: Vec<Cause>,
     pub backends: Vec<BackendState>,
+    /// What would be causes, if it were not probably intended.
+    pub notes: Vec<Cause>,
 }
 
 impl Finding {
     pub fn new(summary: impl Into<String>, causes: impl IntoIterator<Item = Cause>) -> Finding {
         let causes = merged(causes.into_iter().collect(), usize::max);
-        Finding { summary: summary.into(), causes, backends: Vec::new() }
+        Finding { summary: summary.into(), causes, backends: Vec::new(), notes: Vec::new() }
     }
 
     pub fn healthy(summary: impl Into<String>) -> Finding {
@@ -212,6 +214,11 @@ impl Finding {
             summary,
             causes: self.causes.into_iter().map(|cause| cause.via(link.clone()).0).collect(),
             backends: self.backends,
+            notes: self
+                .notes
+                .iter()
+                .map(|note| format!("{} {}", note.0.message, note.0.remedy).trim_end().into())
+                .collect(),
             is_stale: false,
         }
     }

@@ -20,6 +20,7 @@ use crate::finding::{Cause, Finding, missing_link};
 use crate::paths::{self, Action, Backend, Path};
 use crate::reader::Reader;
 use crate::{nodes, traffic};
+pub use login::is_login_outage;
 
 /// How long a controller may take to serve a new Ingress.
 const SERVING_DELAY_SECONDS: i64 = 30;

@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 use crate::finding::{Cause, Finding, link, softened, worst};
+use crate::latent;
 use crate::reader::{Reader, condition};
 use crate::summary::Summary;
 use crate::workloads::{pod_causes, refusal};
@@ -17,6 +18,11 @@ use crate::workloads::{pod_causes, refusal};
 const MIN_MISSED_RUNS: usize = 3;
 /// The most earlier Jobs whose durations are read.
 const MAX_COMPARED_JOBS: usize = 10;
+/// The causes that use up a retry, so that the Job fails if they last.
+const FAILED_ATTEMPTS: [&str; 4] = ["ContainerFails", "InitContainerFails", "OutOfMemory", "PodFailed"];
+const DEFAULT_BACKOFF_LIMIT: i64 = 6;
+/// About as long as the default retries take.
+const RETRY_SECONDS: i64 = 900;
 
 pub fn examine(reader: &Reader<'_>, job: &Object) -> Finding {
     let status = Job::of(job).status();
@@ -40,7 +46,10 @@ pub fn examine(reader: &Reader<'_>, job: &Object) -> Finding {
     }
 
     let mut causes = Vec::from_iter(refusal(job));
-    causes.extend(pod_causes(reader, Job::KIND, job, |pod| !pod.is_deleting));
+    for cause in pod_causes(reader, Job::KIND, job, |pod| !pod.is_deleting) {
+        let is_retried = FAILED_ATTEMPTS.contains(&cause.reason());
+        causes.push(if is_retried { cause.with_health(retry_health(reader, job)) } else { cause });
+    }
 
     let summary = format!(
         "{} pods are active, {} have succeeded and {} have failed",
@@ -51,12 +60,22 @@ pub fn examine(reader: &Reader<'_>, job: &Object) -> Finding {
     Finding::new(summary, softened(causes, status.ready().unwrap_or(0) > 0))
 }
 
+/// With a high limit, a Job can retry for days.
+fn retry_health(reader: &Reader<'_>, job: &Object) -> Health {
+    let is_new = reader.is_within(RETRY_SECONDS, job.meta().creation_timestamp().timestamp());
+    let ends_soon = Job::of(job).spec().backoff_limit().is_none_or(|limit| limit <= DEFAULT_BACKOFF_LIMIT);
+
+    if is_new || ends_soon { Health::Progressing } else { Health::Degraded }
+}
+
 pub fn examine_cron_job(reader: &Reader<'_>, cron_job: &Object) -> Finding {
     if CronJob::of(cron_job).spec().suspend() == Some(true) {
         return Finding::healthy("Suspended");
     }
 
-    let finding = examine_last_jobs(reader, cron_job);
+    let mut finding = examine_last_jobs(reader, cron_job);
+    latent::add_causes(reader, CronJob::KIND, cron_job, &mut finding.causes);
+
     match missing_success(cron_job) {
         Some(cause) if finding.causes.is_empty() => Finding::new("no recent run has succeeded", [cause]),
         _ => finding,

@@ -31,6 +31,7 @@ mod gateway_routes;
 mod gateways;
 mod ingresses;
 mod jobs;
+mod latent;
 mod list;
 mod nodes;
 mod paths;
@@ -56,6 +57,7 @@ use jiff::Timestamp;
 pub use connections::Destination;
 use finding::Finding;
 pub use list::{problems, survey};
+pub use pods::SLOW_START_SECONDS;
 use reader::Reader;
 pub use source::{Certificate, ClusterFacts, Direction, Peer, Port, Separation, Source};
 pub use summary::Summary;
@@ -77,7 +79,18 @@ pub fn of_object(
         let own = rules::examine(&reader, kind, &*reader.get(kind, "", name).ok()?);
         Finding::new(own.summary, own.causes.into_iter().chain(list::namespace_cause(source, now, name)))
     } else {
-        rules::examine(&reader, kind, &*reader.get(kind, namespace, name).ok()?)
+        let object = reader.get(kind, namespace, name).ok()?;
+        let mut finding = rules::examine(&reader, kind, &object);
+
+        // Some pods use only addresses. This is too costly for a list.
+        let pod = match kind.id() {
+            Pod::ID => Some(object),
+            _ if workloads::is_workload(kind) => workloads::sample_pod(&reader, kind, &object),
+            _ => None,
+        };
+        finding.notes.extend(pod.and_then(|pod| connections::dns_policy_blockage(&reader, &pod)));
+
+        finding
     };
 
     Some(finding.doubted_if_stale(&reader).into_entry(finding::reference(kind, namespace, name)))

@@ -97,7 +97,8 @@ fn add_entries(reader: &Reader<'_>, kind: &'static Kind, namespace: &str, entrie
             certificates::examine_secret(reader, namespace, &summary.name)
         } else {
             let Ok(object) = reader.get(kind, namespace, &summary.name) else { continue };
-            if kind == PersistentVolume::KIND && claims::is_claimed(&object) {
+            let is_covered = kind == PersistentVolume::KIND && claims::is_claimed(&object);
+            if is_covered || (kind == Pod::KIND && pods::is_seen_by_its_user(&object)) {
                 continue;
             }
             rules::examine(reader, kind, &object)
@@ -108,6 +109,7 @@ fn add_entries(reader: &Reader<'_>, kind: &'static Kind, namespace: &str, entrie
 
         let mut entry = finding.into_entry(reference(kind, namespace, &summary.name));
         entry.backends.clear();
+        entry.notes.clear();
         for cause in &mut entry.causes {
             cause.log = None;
         }

@@ -1,8 +1,8 @@
 //! Explains a node by its conditions.
 
-use api::Object;
 use api::typed::ConditionStatus::{False, True, Unknown};
 use api::typed::Node;
+use api::{Object, node_warnings};
 use control::health::{Health, UNREACHABLE_PEERS};
 
 use crate::finding::{Cause, Finding, link};
@@ -15,9 +15,23 @@ const CLIENT_LIMIT_SECONDS: i64 = 65;
 const DISK_HANGS: &str = "StoreDiskHangs";
 const DISK_HANGS_REMEDY: &str = "Check the disk and 'dmesg' on the node, or drain it";
 
+const DISK_REMEDY: &str = "'skein system df' shows what is kept for whom. Remove old revisions with 'skein rollout prune -A', \
+    then unused images with 'skein image prune -a'. Or remove other files, or enlarge the disk";
+const MESH_PORT: &str = "its UDP port, by default 7443";
+
 /// The conditions that report a problem when they are true, each with its remedy.
-const PROBLEMS: [(&str, &str); 9] = [
-    ("DiskPressure", "Free disk space on the node, for example with 'skein system prune'"),
+const PROBLEMS: [(&str, &str); 13] = [
+    ("DiskPressure", DISK_REMEDY),
+    (node_warnings::DISK_FILLING, DISK_REMEDY),
+    (node_warnings::RESTIC_MISSING, "Until then, backups fail or lack this node's volumes"),
+    (
+        node_warnings::HANDOVER_FAILED,
+        "Check the node's nft and kernel with 'skein doctor'. Until then, a drain resets connections",
+    ),
+    (
+        node_warnings::LARGE_PACKETS_DROPPED,
+        "Lower the MTU of the nodes' interfaces: 'skein doctor' measures that of the path",
+    ),
     ("StoreDiskLow", "Enlarge that disk, or remove old stores and other files from it"),
     (DISK_HANGS, DISK_HANGS_REMEDY),
     ("ClockSuspect", "Set the node's clock, and turn on NTP"),
@@ -152,7 +166,7 @@ fn outage(reader: &Reader<'_>, node: &Object) -> Option<Cause> {
 
     if condition(node, "Ready", True).is_some() {
         let cause = Cause::failing("NodeUnreachable", &format!("Node {name} does not respond to this node"))
-            .remedy("Start the node and its agent, or repair the network");
+            .remedy(&format!("Start the node and its agent. If they run, this node may be the one that is cut off: check its network, and {MESH_PORT}"));
         return reader.is_unreachable(node).then_some(cause);
     }
 
@@ -170,7 +184,10 @@ fn outage(reader: &Reader<'_>, node: &Object) -> Option<Cause> {
                 "Start the node, or repair its network. If it is gone for good, run 'skein node rm {name}'"
             ),
         ),
-        Health::AgentDown => ("AgentDown", format!("Start the agent on {name}: 'systemctl start skein'")),
+        Health::AgentDown => (
+            "AgentDown",
+            format!("Start the agent on {name}: 'systemctl start skein'. If it runs, open {MESH_PORT}"),
+        ),
         _ if api::fitness::Cause::of(node).is_some() => {
             ("NodeUnfit", format!("'skein doctor' checks {name} in detail"))
         }

@@ -8,6 +8,7 @@ mod scheduling;
 use std::collections::BTreeMap;
 
 use api::Object;
+use api::containers::{ATTACHED, CONTAINER};
 use api::skein_v1::Health;
 use api::typed::ConditionStatus::{False, True};
 use api::typed::{ContainerStatus, Node, PersistentVolumeClaim, Pod, PodPhase, RestartPolicy};
@@ -17,6 +18,7 @@ use crate::finding::{Cause, Finding, missing_link, summed};
 use crate::reader::{Reader, Unreadable, condition};
 use crate::summary::Summary;
 use crate::{claims, evidence, nodes, warnings};
+pub use scheduling::matches_no_node;
 
 /// The most pods with different symptoms that are examined for one workload or Service.
 const MAX_SYMPTOMS: usize = 20;
@@ -24,6 +26,10 @@ const MAX_SYMPTOMS: usize = 20;
 const NODE_DELAY_SECONDS: i64 = 30;
 /// How long a pod may take to start, or to end after its grace period, before that is a fault.
 const STUCK_AFTER_SECONDS: i64 = 900;
+/// Whoever starts a container notices if it exits this early.
+const EARLY_EXIT_SECONDS: i64 = 60;
+/// How long a program may take to open its first port.
+pub const SLOW_START_SECONDS: i64 = 240;
 /// How long the other containers of a Job's pod may run after the first has ended.
 const LAST_CONTAINER_SECONDS: i64 = 300;
 
@@ -81,6 +87,19 @@ pub fn examine(reader: &Reader<'_>, pod: &Object) -> Finding {
     }
 
     Finding::new(state(pod), causes(reader, pod))
+}
+
+/// Whether it is a Docker-style container that has exited at once, or with a terminal attached.
+pub fn is_seen_by_its_user(pod: &Object) -> bool {
+    let Some(status) = Pod::of(pod).status().container_statuses().next() else { return false };
+
+    let exit = status.state().terminated();
+    let run = exit.started_at().timestamp().zip(exit.finished_at().timestamp());
+    let was_early = run.is_some_and(|(start, end)| end.duration_since(start).as_secs() < EARLY_EXIT_SECONDS);
+
+    pod.annotation_is_true(CONTAINER)
+        && Pod::of(pod).has_ended()
+        && (was_early || pod.annotation(ATTACHED).is_some())
 }
 
 pub fn state(pod: &Object) -> String {

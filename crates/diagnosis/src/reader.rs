@@ -10,7 +10,9 @@ use std::sync::Arc;
 
 use api::balancer::Range;
 use api::skein_v1::DeliveryFailure;
-use api::typed::{AnyObject, Condition, ConditionStatus, Event, NetworkPolicy, Node, Pod, Secret};
+use api::typed::{
+    AnyObject, Condition, ConditionStatus, CustomResourceDefinition, Event, NetworkPolicy, Node, Pod, Secret,
+};
 use api::{Kind, Object, keys};
 use ingress::Outcomes;
 use jiff::Timestamp;
@@ -39,6 +41,7 @@ pub struct Reader<'a> {
     source: &'a dyn Source,
     now: Timestamp,
     changed_during_backup: OnceCell<Vec<String>>,
+    removed_images: OnceCell<BTreeMap<String, String>>,
     memos: RefCell<Memos>,
     unready_nodes: OnceCell<BTreeSet<String>>,
     cluster: OnceCell<Option<ClusterFacts>>,
@@ -50,6 +53,7 @@ impl<'a> Reader<'a> {
             source,
             now,
             changed_during_backup: OnceCell::new(),
+            removed_images: OnceCell::new(),
             memos: RefCell::default(),
             unready_nodes: OnceCell::new(),
             cluster: OnceCell::new(),
@@ -89,6 +93,11 @@ impl<'a> Reader<'a> {
     pub fn has_changed_during_backup(&self, claim: &Object) -> bool {
         let claims = self.changed_during_backup.get_or_init(|| self.source.changed_during_backup());
         claims.contains(&format!("{}/{}", claim.namespace(), claim.name()))
+    }
+
+    /// For a name in a workload that the caller has read.
+    pub fn id_of_removed_image(&self, name: &str) -> Option<&str> {
+        self.removed_images.get_or_init(|| self.source.removed_images()).get(name).map(String::as_str)
     }
 
     /// `None` also if the caller may not read the Secret.
@@ -131,6 +140,16 @@ impl<'a> Reader<'a> {
         let value = Rc::new(compute());
         self.memos.borrow_mut().insert(key, value.clone());
         value
+    }
+
+    /// The kinds that the caller may list, and that have an object in a namespace.
+    pub fn kinds(&self, namespace: &str) -> Vec<&'static Kind> {
+        self.source.kinds(namespace).into_iter().filter(|kind| self.may_list(kind, namespace)).collect()
+    }
+
+    /// Whether a definition has replaced a built-in kind. Discovery tells that to everyone.
+    pub fn is_taken_over(&self, kind: &Kind) -> bool {
+        self.source.exists(CustomResourceDefinition::KIND, "", &format!("{}.{}", kind.plural, kind.group))
     }
 
     /// Frees what has been read.

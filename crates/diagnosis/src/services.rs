@@ -13,15 +13,16 @@ use serde_json::Value;
 use crate::finding::{Cause, Finding, link, listed, missing_link, softened, suggestion, worst};
 use crate::reader::{Reader, Unreadable, condition};
 use crate::summary::{Index, Summary};
-use crate::{address_pools, connections, pods, workloads};
+use crate::{address_pools, connections, latent, pods, workloads};
 
+pub const NO_REPLICAS: &str = "NoReplicas";
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 const SERVICE_DOMAIN: &str = ".svc.cluster.local";
 const MAX_ALIASES: usize = 16;
 const MAX_SHOWN_ENDPOINTS: usize = 10;
 /// The most pods, each of another controller, whose ports are checked for one port of a Service.
 const MAX_SAMPLES: usize = 3;
-/// How long a container without a readiness probe may take to open its port.
+/// How long a container without a readiness probe may take to open its port, after it has opened another.
 const LISTEN_DELAY_SECONDS: i64 = 10;
 
 /// A ready endpoint.
@@ -445,9 +446,11 @@ impl Backing<'_> {
             .remedy(port_remedy),
         };
 
+        let delay_seconds =
+            if listeners.is_empty() { pods::SLOW_START_SECONDS } else { LISTEN_DELAY_SECONDS };
         let mut containers = Pod::of(pod).status().container_statuses();
         let is_starting = containers.any(|status| {
-            self.reader.is_within(LISTEN_DELAY_SECONDS, status.state().running().started_at().timestamp())
+            self.reader.is_within(delay_seconds, status.state().running().started_at().timestamp())
         });
         let cause = if is_starting { cause.with_health(Health::Progressing) } else { cause };
 
@@ -481,10 +484,10 @@ impl Backing<'_> {
             let workload = candidates.iter().find(matches)?;
 
             let mut finding = workloads::examine(self.reader, kind, workload);
-            if finding.causes.is_empty() {
+            if finding.causes.iter().all(|cause| cause.reason() == latent::REASON) {
                 let message = format!("{} {} has no pods: {}", kind.kind, workload.name(), finding.summary);
                 finding.causes.push(
-                    Cause::failing("NoReplicas", &message).remedy("Scale it up, or let it run on a node"),
+                    Cause::failing(NO_REPLICAS, &message).remedy("Scale it up, or let it run on a node"),
                 );
             }
 

@@ -1,5 +1,6 @@
 //! What the core asks of its driver. A source answers without regard to rights, which `reader` checks first.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
@@ -31,6 +32,9 @@ pub trait Source {
 
     /// The claims that changed while their last backup read them, as `NAMESPACE/NAME`.
     fn changed_during_backup(&self) -> Vec<String>;
+
+    /// [`control::missing::removed_images`].
+    fn removed_images(&self) -> BTreeMap<String, String>;
 
     /// The receivers of notifications that accept no message, by name.
     fn failing_receivers(&self) -> Vec<(String, DeliveryFailure)>;

@@ -25,6 +25,8 @@ pub struct Summary {
     pub(crate) controller: String,
     pub(crate) has_diagnosed_controller: bool,
     pub(crate) is_deleting: bool,
+    /// Separated by commas. Empty unless it is being deleted.
+    pub(crate) awaited_finalizers: String,
     /// Whether its status has a sign of a fault, or it is a Secret with a certificate.
     pub(crate) is_suspect: bool,
     /// The default for other kinds.
@@ -59,6 +61,11 @@ impl Summary {
             controller: object.controller_uid().unwrap_or("").into(),
             has_diagnosed_controller: is_diagnosed,
             is_deleting: object.is_deleting(),
+            awaited_finalizers: if object.is_deleting() {
+                object.finalizers().join(", ")
+            } else {
+                String::new()
+            },
             is_suspect: match kind.id() {
                 Secret::ID => Secret::of(object).type_() == TLS_SECRET_TYPE,
                 Pod::ID => is_unhealthy(object) || !evidence::foreign_conditions(object).is_empty(),

@@ -6,6 +6,7 @@ mod evidence;
 mod fixture;
 mod indirect;
 mod issuers;
+mod latent;
 mod logins;
 mod pods;
 mod rights;

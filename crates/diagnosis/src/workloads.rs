@@ -1,5 +1,7 @@
 //! Follows a workload to its pods, or finds why it has none.
 
+use std::rc::Rc;
+
 use api::annotations::ROLLED_BACK;
 use api::skein_v1::Health;
 use api::typed::ConditionStatus::{False, True, Unknown};
@@ -11,7 +13,7 @@ use api::{Kind, Object};
 use crate::finding::{Cause, Finding, listed, missing_link, named_link, softened};
 use crate::reader::{Reader, condition};
 use crate::summary::Summary;
-use crate::{pods, warnings};
+use crate::{latent, pods, warnings};
 
 const DEADLINE_EXCEEDED: &str = "ProgressDeadlineExceeded";
 
@@ -87,11 +89,19 @@ pub fn examine(reader: &Reader<'_>, kind: &Kind, workload: &Object) -> Finding {
         causes.push(Cause::progressing("RollingOut", "Its controller is creating or replacing pods"));
     }
 
-    if kind == StatefulSet::KIND && counts.desired > 0 {
-        causes.extend(missing_service_cause(reader, workload));
+    // Many published StatefulSets name a Service that they do not need.
+    let needs_service = kind == StatefulSet::KIND && counts.desired > 0;
+    let mut missing_service = needs_service.then(|| missing_service_cause(reader, workload)).flatten();
+    if causes.iter().any(|cause| cause.health().is_fault()) {
+        causes.extend(missing_service.take());
     }
 
-    Finding::new(summary, softened(causes, counts.ready > 0))
+    if counts.is_complete() {
+        latent::add_causes(reader, kind, workload, &mut causes);
+    }
+
+    let notes = Vec::from_iter(missing_service);
+    Finding { notes, ..Finding::new(summary, softened(causes, counts.ready > 0)) }
 }
 
 fn unmatched_daemon_cause(reader: &Reader<'_>, daemon_set: &Object) -> Cause {
@@ -159,15 +169,8 @@ pub fn pod_causes(
         return vec![Cause::forbidden(Pod::KIND, namespace, "")];
     };
 
-    // Their UIDs and names.
-    let owners: Vec<(String, String)> = if kind == Deployment::KIND {
-        let Some(sets) = reader.index(ReplicaSet::KIND, namespace) else {
-            return vec![Cause::forbidden(ReplicaSet::KIND, namespace, "")];
-        };
-        let own_sets = sets.controlled_by(workload.uid());
-        own_sets.into_iter().map(|set| (set.uid.clone(), set.name.clone())).collect()
-    } else {
-        vec![(workload.uid().into(), workload.name().into())]
+    let Some(owners) = pod_owners(reader, kind, workload) else {
+        return vec![Cause::forbidden(ReplicaSet::KIND, namespace, "")];
     };
 
     let own_pods = owners.iter().flat_map(|(uid, _)| index.controlled_by(uid));
@@ -181,6 +184,31 @@ pub fn pod_causes(
     }
 
     causes
+}
+
+/// The UIDs and names of the controllers of a workload's pods. `None` if the caller may not list them.
+fn pod_owners(reader: &Reader<'_>, kind: &Kind, workload: &Object) -> Option<Vec<(String, String)>> {
+    if kind != Deployment::KIND {
+        return Some(vec![(workload.uid().into(), workload.name().into())]);
+    }
+
+    let sets = reader.index(ReplicaSet::KIND, workload.namespace())?;
+    Some(
+        sets.controlled_by(workload.uid())
+            .into_iter()
+            .map(|set| (set.uid.clone(), set.name.clone()))
+            .collect(),
+    )
+}
+
+/// One of a workload's pods that has not ended.
+pub fn sample_pod(reader: &Reader<'_>, kind: &Kind, workload: &Object) -> Option<Rc<Object>> {
+    let index = reader.index(Pod::KIND, workload.namespace())?;
+    let owners = pod_owners(reader, kind, workload)?;
+    let sample =
+        owners.iter().flat_map(|(uid, _)| index.controlled_by(uid)).find(|pod| !pod.pod.has_ended)?;
+
+    reader.get(Pod::KIND, workload.namespace(), &sample.name).ok()
 }
 
 fn eviction_cause(reader: &Reader<'_>, namespace: &str, controller_name: &str) -> Option<Cause> {

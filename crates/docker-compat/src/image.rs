@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::engine::unix_seconds;
 use crate::filters::has_label;
 pub use messages::{build_messages, error_messages, transfer_messages};
-pub use pruning::{add_used, reclaimed_bytes, unused};
+pub use pruning::{reclaimed_bytes, unused};
 
 fn text<'a>(image: &'a Value, pointer: &str) -> &'a str {
     image.pointer(pointer).and_then(Value::as_str).unwrap_or("")

@@ -8,6 +8,7 @@ mod blob;
 mod create;
 mod garbage;
 mod save;
+mod settled;
 mod test_image;
 mod unpack;
 mod upload;
@@ -55,6 +56,7 @@ pub struct ImageStore {
     /// Shared while a blob is renewed, and exclusive from checking a blob's age until it is moved away.
     blob_access: RwLock<()>,
     retired_layers: Mutex<Vec<garbage::RetiredLayer>>,
+    settled_blobs: Mutex<BTreeMap<Digest, settled::ChangeTime>>,
 }
 
 impl ImageStore {
@@ -70,6 +72,7 @@ impl ImageStore {
             layer_access: RwLock::default(),
             blob_access: RwLock::default(),
             retired_layers: Mutex::default(),
+            settled_blobs: Mutex::default(),
         };
 
         files::remove_tree(&store.staging).map_err(store_error("clear", &store.staging))?;
@@ -117,6 +120,8 @@ impl ImageStore {
 
     /// Removes a blob, if it exists. Running containers are not affected.
     pub fn remove(&self, digest: &Digest) -> Result<(), StoreError> {
+        self.settled_blobs.lock().remove(digest);
+
         let path = self.blob_path(digest);
         files::remove_file(&path).map_err(store_error("remove", &path))
     }

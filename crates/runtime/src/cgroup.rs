@@ -501,9 +501,13 @@ fn is_gone(error: &io::Error) -> bool {
 
 /// Whether the kernel has OOM-killed a process in this cgroup.
 pub(crate) fn was_oom_killed(file: &Path) -> bool {
+    oom_kills(file) > 0
+}
+
+pub(crate) fn oom_kills(file: &Path) -> u64 {
     let text = fs::read_to_string(file).unwrap_or_default();
     let count = |line: &str| line.strip_prefix("oom_kill ").and_then(|n| n.trim().parse::<u64>().ok());
-    text.lines().find_map(count).is_some_and(|count| count > 0)
+    text.lines().find_map(count).unwrap_or(0)
 }
 
 #[cfg(test)]

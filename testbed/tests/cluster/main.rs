@@ -6,6 +6,7 @@
 
 mod api;
 mod cli;
+mod deletions;
 mod deploys;
 mod docker;
 mod failover;

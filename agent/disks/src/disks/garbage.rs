@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::images::{CollectError, Digest, files};
+use ::images::{CollectError, Collected, Digest, files};
 use agent_cluster::clock;
 use agent_cluster::config::short_timers::Timer;
 use agent_cluster::events::Report;
+use agent_cluster::store::object_cache::Key;
 use agent_cluster::store::{get_shared, read_object};
 use agent_objects::objects::{Freshness, holds};
 use api::keys;
@@ -30,6 +31,8 @@ const MAX_INTERVAL: Duration = Duration::from_secs(3600);
 pub enum Scope {
     /// The data of images that are no longer in the cluster.
     RemovedImages,
+    /// The same at once, and also if the build cache names it.
+    LowSpace,
     BuildCache,
     /// All that can be restored: unpacked layers and surplus copies that no container on this node uses.
     Pressure,
@@ -38,6 +41,8 @@ pub enum Scope {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     Complete,
+    /// A build runs, so nothing was done.
+    Deferred,
     Incomplete,
 }
 
@@ -117,7 +122,7 @@ pub async fn collect(runtime: &Runtime, images: &Images, scope: Scope) -> Outcom
         }
     }
 
-    Outcome::Incomplete
+    if matches!(error, CollectionError::Building) { Outcome::Deferred } else { Outcome::Incomplete }
 }
 
 async fn try_collect(runtime: &Runtime, images: &Images, scope: Scope) -> Result<(), CollectionError> {
@@ -159,24 +164,37 @@ async fn remove_unneeded_data(
 
     // With an incomplete state, everything would look like garbage.
     let view = images.objects.view(Freshness::Linearizable).await.map_err(|_| CollectionError::NoQuorum)?;
-    let mut live = live_blobs(images, &view, scope).await?;
-    live.extend(incoming);
+    let mut live = recorded_blobs(&view, &BTreeSet::new())?;
+    live.extend(&incoming);
 
-    let garbage = runtime.collect_garbage(live, MIN_AGE).await?;
+    let mut early_result = Ok(());
+    if matches!(scope, Scope::LowSpace | Scope::Pressure) {
+        early_result = runtime.collect_removed_images(live.clone()).await.map(|garbage| log(&garbage));
+    }
+
+    if scope == Scope::Pressure {
+        let surplus_keys = Survey::of(images, view.clone()).await.surplus_on(images.cluster.name());
+        live = recorded_blobs(&view, &surplus_keys)?;
+        live.extend(&incoming);
+    }
+
+    live.extend(images.catalog.uploads.linked_blobs());
+    if scope < Scope::BuildCache {
+        live.extend(build_cache::layers(&view).into_iter().map(|(blob, _)| blob));
+    }
+
+    log(&runtime.collect_garbage(live, MIN_AGE).await?);
+    Ok(early_result?)
+}
+
+fn log(garbage: &Collected) {
     if !garbage.blobs.is_empty() || !garbage.layers.is_empty() {
         info!(bytes = garbage.bytes, blobs = garbage.blobs.len(), "removed unneeded image data");
     }
-
-    Ok(())
 }
 
-/// The blobs to keep, besides those of local containers.
-async fn live_blobs(images: &Images, view: &View, scope: Scope) -> Result<BTreeSet<Digest>, CollectionError> {
-    let surplus_keys = match scope {
-        Scope::Pressure => Survey::of(images, view.clone()).await.surplus_on(images.cluster.name()),
-        Scope::RemovedImages | Scope::BuildCache => BTreeSet::new(),
-    };
-
+/// The blobs of the cluster's images, except for the records with these keys.
+fn recorded_blobs(view: &View, surplus_keys: &BTreeSet<Key>) -> Result<BTreeSet<Digest>, CollectionError> {
     let mut live = BTreeSet::new();
     let prefix = keys::prefix(image_kind(), None);
     for entry in view.prefix(prefix.as_bytes(), None) {
@@ -188,10 +206,5 @@ async fn live_blobs(images: &Images, view: &View, scope: Scope) -> Result<BTreeS
     }
 
     live.extend(holds::held_records(view).filter_map(|image| images::digests(&image)).flatten());
-    live.extend(images.catalog.uploads.linked_blobs());
-    if scope < Scope::BuildCache {
-        live.extend(build_cache::blobs(view));
-    }
-
     Ok(live)
 }

@@ -116,7 +116,7 @@ fn plan_containers(view: &View, transactions: &mut Vec<TransactionBuilder>) -> B
 
 /// Returns the digests that stacks' revisions are pinned to.
 fn plan_revisions(view: &View, transactions: &mut Vec<TransactionBuilder>) -> BTreeSet<String> {
-    let pins: Vec<image_pins::Pin> = image_pins::needed(view).into_iter().map(|(pin, _)| pin).collect();
+    let pins = image_pins::needed(view);
     for pin in pins.iter().filter(|pin| view.get(pin.key.as_bytes()).is_none()) {
         transactions.push(pin.write(TransactionBuilder::new().expect_absent(&pin.key), view));
     }

@@ -50,6 +50,11 @@ impl Supply {
         let margin = if was_low { self.reserve / 2 } else { 0 };
         self.free < self.reserve + margin
     }
+
+    /// Whether less than twice the reserve is free, with the same margin.
+    fn is_filling(&self, was_filling: bool) -> bool {
+        Supply { free: self.free.saturating_sub(self.reserve), ..*self }.is_low(was_filling)
+    }
 }
 
 /// A message about the first path that is low on space or inodes. It stays the same while the shortage lasts.
@@ -61,12 +66,28 @@ pub fn shortage_message(data: &Path, was_low: bool) -> Option<String> {
 
         Some(match supply.resource {
             Resource::Bytes => format!(
-                "the disk of {path} is low on space for images, containers and logs: remove unused images ('skein image rm'), pods or other files"
+                "the disk of {path} is low on space for images, containers and logs: see 'skein system df'"
             ),
             Resource::Inodes => format!(
                 "the disk of {path} is low on inodes: remove the containers, volumes or directories with the most files ('du --inodes' counts them)"
             ),
         })
+    })
+}
+
+/// A message about the first path whose space will soon be low. Images take few inodes, and pods are evicted for theirs.
+pub fn warning_message(data: &Path, was_filling: bool) -> Option<String> {
+    MONITORED_PATHS.iter().find_map(|path| {
+        let path = data.join(path);
+        let is_filling =
+            |supply: &Supply| supply.resource == Resource::Bytes && supply.is_filling(was_filling);
+        let supply = Supply::of(&path).into_iter().find(is_filling)?;
+
+        Some(format!(
+            "the disk of {} is filling up, and the node starts no pods once less than {} is free",
+            path.display(),
+            api::tables::bytes(supply.reserve.cast_signed())
+        ))
     })
 }
 
@@ -89,6 +110,14 @@ mod tests {
             assert_eq!([is_low(149, true), is_low(150, true)], [true, false]);
             assert!(!Supply::new(resource, 0, 0).is_low(true), "a file system that counts nothing");
         }
+    }
+
+    #[test]
+    fn warning_precedes_the_shortage_and_outlasts_it() {
+        let is_filling = |free, was_filling| Supply::new(Resource::Bytes, 1000, free).is_filling(was_filling);
+
+        assert_eq!([0, 199, 200].map(|free| is_filling(free, false)), [true, true, false]);
+        assert_eq!([249, 250].map(|free| is_filling(free, true)), [true, false]);
     }
 
     #[test]

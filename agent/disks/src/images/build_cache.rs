@@ -57,9 +57,10 @@ pub async fn put(store: &Store, key: &Digest, step_result: StepResult) {
     }
 }
 
-pub fn blobs(view: &View) -> Vec<Digest> {
+/// Each with its size.
+pub fn layers(view: &View) -> Vec<(Digest, u64)> {
     let records = view.prefix(RECORD_PREFIX.as_bytes(), None).filter_map(read_json::<Record>);
-    records.filter_map(|record| Some(record.made.layer?.blob)).collect()
+    records.filter_map(|record| record.made.layer).map(|layer| (layer.blob, layer.size)).collect()
 }
 
 /// Runs while this node is the leader. The records' TTL is not enough, because every election restarts it.

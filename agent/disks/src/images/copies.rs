@@ -143,7 +143,11 @@ impl Images {
             let lock = self.blob_lock(digest);
             let _guard = lock.lock().await;
 
-            if self.store.has(digest) || self.fetch_from_any(&holders, &failed_nodes, digest, *size).await {
+            if self.store.has(digest) {
+                return Ok(());
+            }
+            if self.fetch_from_any(&holders, &failed_nodes, digest, *size).await {
+                self.store.settle([*digest]);
                 return Ok(());
             }
 
@@ -166,7 +170,7 @@ impl Images {
     pub async fn fetch_from_any_node(&self, digest: &Digest, size: u64) -> bool {
         let lock = self.blob_lock(digest);
         let _guard = lock.lock().await;
-        self.store.has(digest)
+        self.store.renew(digest)
             || self.fetch_from_any(&[], &Mutex::new(self.cluster.suspects()), digest, size).await
     }
 

@@ -223,10 +223,11 @@ impl Images {
         uploaded.or_else(|| self.catalog.query(view, |index| index.readable_blob_size(digest, &may_read)))
     }
 
-    /// Whether a reachable node has a blob. One that was lost with its holders must be pushed again.
-    pub async fn is_blob_available(&self, digest: &Digest) -> bool {
+    /// Whether a reachable node has a blob, which it then keeps for the client's manifest. One that was lost with its
+    /// holders must be pushed again.
+    pub async fn reserve_blob(&self, digest: &Digest, size: u64) -> bool {
         let cluster = &self.cluster;
-        if self.store.has(digest) {
+        if self.store.renew(digest) {
             return true;
         }
 
@@ -236,7 +237,10 @@ impl Images {
                 let request = Request::HaveBlobs(vec![digest.to_string()]);
                 if matches!(cluster.mesh.request(member, request).await, Ok(Response::Blobs(has)) if has == [true])
                 {
-                    return true;
+                    let request = Request::KeepBlob { digest: digest.to_string(), size, from: member.0 };
+                    if matches!(cluster.mesh.request(member, request).await, Ok(Response::Done)) {
+                        return true;
+                    }
                 }
             }
         }

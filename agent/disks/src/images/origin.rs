@@ -10,7 +10,7 @@ use tracing::debug;
 pub const PULLED: &str = "skein.dev/pulled";
 /// RFC 3339. Only an image that a retention applies to has it.
 pub const UNUSED_SINCE: &str = "skein.dev/unused-since";
-/// `"true"` on an image that has outlasted its tag only because a stack's revision is pinned to it.
+/// `"true"` on an image that has outlasted its tag only because a workload or one of its revisions needs it.
 pub const KEPT_FOR_REVISION: &str = "skein.dev/kept-for-revision";
 
 /// Why a pulled image is in the cluster.

@@ -13,9 +13,13 @@ use api::typed::{Node, Service};
 use control::health::Health;
 use netfabric::handover::{self, PreviousHolders};
 use raft_store::View;
+use tokio::sync::watch;
 use tracing::warn;
 
 use super::holding::Addresses;
+
+/// Only the next move shows whether a failure lasts.
+const FAILURE_VALIDITY: Duration = Duration::from_hours(1);
 
 /// The last other node that was assigned an address.
 struct Predecessor {
@@ -60,15 +64,23 @@ pub struct Handovers {
     predecessors: Predecessors,
     /// `None` while the kernel may have the table of an earlier agent.
     forwarded: Option<PreviousHolders>,
+    failure: watch::Sender<Option<String>>,
+    failed_ms: u64,
 }
 
 impl Handovers {
-    pub fn new() -> Handovers {
+    pub fn new(failure: watch::Sender<Option<String>>) -> Handovers {
         let assignments = ObjectCache::of(Service::KIND, |service| {
             balancer::assigned_address(service).map(|(address, holder)| (address, holder.to_string()))
         });
 
-        Handovers { assignments, predecessors: Predecessors::default(), forwarded: None }
+        Handovers {
+            assignments,
+            predecessors: Predecessors::default(),
+            forwarded: None,
+            failure,
+            failed_ms: 0,
+        }
     }
 
     /// Call it before `held` is announced.
@@ -81,13 +93,27 @@ impl Handovers {
             .iter()
             .filter_map(|(address, node)| Some((*address, address_if_draining(view, node)?)))
             .collect();
+        if Duration::from_millis(clock::millis() - self.failed_ms) > FAILURE_VALIDITY {
+            self.failure.send_if_modified(|failure| failure.take().is_some());
+        }
         if self.forwarded.as_ref() == Some(&holders) {
             return;
         }
 
         self.forwarded = Some(holders.clone());
-        if let Ok(Err(error)) = clock::blocking(move || handover::forward(&holders)).await {
-            warn!(%error, "cannot change the rules that keep connections open when a load balancer address moves");
+        let is_loading = !holders.is_empty();
+
+        match clock::blocking(move || handover::forward(&holders)).await {
+            Ok(Err(error)) => {
+                let message =
+                    "cannot change the rules that keep connections open when a load balancer address moves";
+                warn!(%error, "{message}");
+
+                self.failed_ms = clock::millis();
+                self.failure.send_replace(Some(format!("{message}: {error}")));
+            }
+            Ok(Ok(())) if is_loading => _ = self.failure.send_replace(None),
+            Ok(Ok(())) | Err(_) => {}
         }
     }
 }

@@ -91,6 +91,7 @@ pub async fn run(
     node_name: String,
     held: watch::Sender<Option<Held>>,
     routed_holding: watch::Sender<Holding>,
+    handover_failure: watch::Sender<Option<String>>,
 ) {
     store.startup_view().await;
     let mut changes = store.subscribe().kinds(&[Service::KIND, Node::KIND]);
@@ -113,7 +114,7 @@ pub async fn run(
     let mut holder = Holder::default();
     let mut responder = ArpResponder::new();
     let mut routed_pools = RoutedPools::new();
-    let mut handovers = Handovers::new();
+    let mut handovers = Handovers::new(handover_failure);
     let mut addresses_in_table = None;
     let (mut assigned, mut has_changed) = read_assigned();
     loop {

@@ -7,6 +7,7 @@ pub mod echo;
 mod peers;
 mod rotation;
 mod setup;
+mod sizes;
 pub mod tracker;
 
 use std::collections::BTreeSet;
@@ -31,6 +32,7 @@ use echo::Echo;
 use peers::Peers;
 use rotation::{Class, Rotation};
 use setup::Confirmations;
+use sizes::Sizes;
 use tracker::{BrokenPaths, Cause, PeerState, Probe, Tracker};
 
 /// What this node knows about its paths to the others.
@@ -40,6 +42,8 @@ pub struct Paths {
     pub avoided_nodes: watch::Receiver<BTreeSet<NodeId>>,
     /// The healthy nodes to which the path has been broken for a while.
     pub broken_paths: watch::Receiver<BrokenPaths>,
+    /// The names of the nodes to which the path carries only small packets.
+    pub narrow_paths: watch::Receiver<BTreeSet<String>>,
     fabric: Arc<OnceLock<FabricHandle>>,
 }
 
@@ -54,6 +58,7 @@ impl Paths {
 struct Prober {
     cluster: Arc<Cluster>,
     pings: Arc<Pings>,
+    narrow: watch::Sender<BTreeSet<String>>,
     fabric: Arc<OnceLock<FabricHandle>>,
 }
 
@@ -62,10 +67,16 @@ pub fn start(cluster: &Arc<Cluster>, pings: &Arc<Pings>) -> Paths {
     let unreachable = watch::Sender::default();
     let avoided = watch::Sender::default();
     let broken = watch::Sender::default();
-    let prober = Prober { cluster: cluster.clone(), pings: pings.clone(), fabric: Arc::default() };
+    let prober = Prober {
+        cluster: cluster.clone(),
+        pings: pings.clone(),
+        narrow: watch::Sender::default(),
+        fabric: Arc::default(),
+    };
     let paths = Paths {
         avoided_nodes: avoided.subscribe(),
         broken_paths: broken.subscribe(),
+        narrow_paths: prober.narrow.subscribe(),
         fabric: prober.fabric.clone(),
     };
 
@@ -102,6 +113,7 @@ impl Prober {
         let mut tracker = Tracker::default();
         let mut confirmations = Confirmations::default();
         let mut rotation = Rotation::default();
+        let mut sizes = Sizes::default();
         let mut peers = Peers::new(cluster.name().into());
         loop {
             let mut ids = cluster.roster.ids();
@@ -117,11 +129,16 @@ impl Prober {
 
             let targets: Vec<Target> = selected.into_iter().filter_map(|id| self.target(id)).collect();
             let echo = Echo::send(targets.iter().map(|target| target.overlay));
+            let large_probe = LargeProbe::send(&mut sizes, &targets);
             wait_for_replies(targets.len()).await;
 
             // A confirmation counts only for probes that are sent after it.
             let confirmed_peers = confirmations.completed();
             let responders = echo.map(Echo::responders).unwrap_or_default();
+            if let Some(probe) = large_probe {
+                probe.record(&mut sizes, &responders);
+            }
+
             let faults = join_all(targets.iter().map(|target| target.diagnose(&responders))).await;
             peers.follow(&cluster.store.view(), &cluster.roster, is_quiet);
 
@@ -142,7 +159,14 @@ impl Prober {
             }
 
             tracker.record_round(&ids, probes.into_iter());
-            publish(&unreachable, tracker.unreachable());
+            let unreachable_now = tracker.unreachable();
+
+            sizes.retain(|node| ids.binary_search(node).is_ok() && !unreachable_now.contains(node));
+            publish(
+                &self.narrow,
+                sizes.narrow().filter_map(|node| Some(cluster.roster.get(node)?.name)).collect(),
+            );
+            publish(&unreachable, unreachable_now);
             self.pings.set_lost_overlays(tracker.lost());
             if let Some(fabric) = self.fabric.get() {
                 confirmations.request(cluster, fabric, &tracker.unconfirmed());
@@ -192,6 +216,37 @@ async fn wait_for_replies(probes: usize) {
     let earliest_end = clock::monotonic() + duration.saturating_sub(MAX_SHIFT);
 
     tokio::time::sleep_until(clock::next_tick(duration).max(earliest_end.into())).await;
+}
+
+/// The packets of full size of one round.
+struct LargeProbe {
+    echo: Echo,
+    targets: Vec<(NodeId, Ipv4Addr)>,
+}
+
+impl LargeProbe {
+    /// `None` if none is due.
+    fn send(sizes: &mut Sizes, all_targets: &[Target]) -> Option<LargeProbe> {
+        let selected = sizes.select(all_targets.iter().map(|target| target.member.node_id()));
+        if selected.is_empty() {
+            return None;
+        }
+
+        let targets = all_targets.iter().map(|target| (target.member.node_id(), target.overlay));
+        let targets: Vec<_> = targets.filter(|(node, _)| selected.contains(node)).collect();
+        let echo = Echo::send_large(targets.iter().map(|(_, address)| *address))?;
+
+        Some(LargeProbe { echo, targets })
+    }
+
+    fn record(self, sizes: &mut Sizes, small_responders: &BTreeSet<Ipv4Addr>) {
+        let responders = self.echo.responders();
+        for (node, address) in
+            self.targets.into_iter().filter(|(_, address)| small_responders.contains(address))
+        {
+            sizes.record(node, responders.contains(&address));
+        }
+    }
 }
 
 struct Target {

@@ -13,7 +13,7 @@ use api::stacks::{self, IMAGE_DIGESTS};
 use api::typed::{Image, PodTemplateSpec};
 use api::{Object, keys};
 use control::features;
-use control::revision_images::{pin_key, pinned_digest};
+use control::revision_images::{PIN_PREFIX, pin_key, pinned_digest};
 use raft_store::View;
 
 use super::holds;
@@ -52,8 +52,8 @@ pub(super) fn images(template: PodTemplateSpec<'_>) -> impl Iterator<Item = &str
     template.spec().containers().map(|container| container.image())
 }
 
-/// The pins that the templates of all namespaces need, each with one of the objects that need it.
-pub fn needed(view: &View) -> Vec<(Pin, Object)> {
+/// The pins that the templates of all namespaces need.
+pub fn needed(view: &View) -> Vec<Pin> {
     let mut pins = BTreeMap::new();
     if view.version() < features::REVISION_IMAGES {
         return Vec::new();
@@ -71,13 +71,23 @@ pub fn needed(view: &View) -> Vec<(Pin, Object)> {
 
                 let digest = pinned_digest(view, object.namespace(), template, image);
                 if let Some(digest) = digest.or_else(|| listed_digest(view, template, image)) {
-                    pins.insert(key.clone(), (Pin { key, digest: digest.into() }, object.clone()));
+                    pins.insert(key.clone(), Pin { key, digest: digest.into() });
                 }
             }
         }
     }
 
     pins.into_values().collect()
+}
+
+/// The stored pins of an image.
+pub fn of_image(view: &View, record: &Object) -> Vec<Pin> {
+    let pins = view.prefix(PIN_PREFIX.as_bytes(), None).map(|entry| Pin {
+        key: String::from_utf8_lossy(entry.key()).into(),
+        digest: String::from_utf8_lossy(entry.value()).into(),
+    });
+
+    pins.filter(|pin| has_digest(record, &pin.digest)).collect()
 }
 
 /// Adds the pins of a new or changed template to its transaction.

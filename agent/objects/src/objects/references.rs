@@ -7,19 +7,18 @@
 //! Controllers write no markers: their pods refer only to what the workload refers to already.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use agent_cluster::clock;
-use agent_cluster::store::{TransactionBuilder, list_shared};
-use api::containers::sandbox::Sandbox;
-use api::containers::{self, CONTAINER};
+use agent_cluster::store::TransactionBuilder;
+use api::containers::CONTAINER;
 use api::kinds::Kind;
+use api::needs::{self, Thing};
 use api::pod_security::template;
 use api::typed::{
     ControllerRevision, CronJob, DaemonSet, Deployment, Image, Job, Namespace, Network,
     PersistentVolumeClaim, Pod, ReplicaSet, ReplicationController, StatefulSet,
 };
-use api::{Object, keys, network};
+use api::{Object, keys};
 use raft_store::{Version, View};
 use sha2::{Digest, Sha256};
 
@@ -55,7 +54,7 @@ pub const TEMPLATE_KINDS: [&Kind; 9] = [
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reference {
     Claim(String),
-    /// Any claim in this namespace that a StatefulSet's `volumeClaimTemplates` can name.
+    /// Any claim in this namespace that a controller derives from a template.
     TemplatedClaims(String),
     /// A claim that a Compose container writes to.
     ComposeWrite(String),
@@ -90,11 +89,6 @@ impl Reference {
     }
 }
 
-/// The pods and workloads of one namespace or of all, pods first.
-pub fn possible_users(view: &View, namespace: Option<&str>) -> Vec<Arc<Object>> {
-    USER_KINDS.iter().flat_map(|kind| list_shared(view, kind, namespace)).collect()
-}
-
 pub fn claim_key(namespace: &str, name: &str) -> String {
     keys::object(PersistentVolumeClaim::KIND, namespace, name)
 }
@@ -115,37 +109,21 @@ pub fn to_image(record: &Object) -> Vec<Reference> {
     names.filter(|name| !name.is_empty()).map(|name| Reference::Image(name.into())).collect()
 }
 
-/// The networks that a pod, workload or namespace names, except the default one, which cannot be deleted.
-pub fn networks(kind: &Kind, object: &Object) -> Vec<String> {
-    if kind == Namespace::KIND {
-        return Vec::from_iter(network::named_by(object).map(String::from));
-    }
-    let Some(template) = template(kind, object) else { return Vec::new() };
-
-    let pod =
-        Object(serde_json::json!({"metadata": {"annotations": template.metadata().annotations().json()}}));
-    let endpoints = Sandbox::of(&pod).unwrap_or_default().endpoints(&pod, network::DEFAULT);
-    endpoints.into_iter().map(|endpoint| endpoint.network).filter(|name| name != network::DEFAULT).collect()
-}
-
 fn references_of(kind: &Kind, object: &Object) -> BTreeSet<Reference> {
-    let mut references: BTreeSet<_> = networks(kind, object).into_iter().map(Reference::Network).collect();
-    let Some(template) = template(kind, object) else { return references };
-
-    for claim in docker_compat::inspect::claims(&object.0) {
-        references.insert(Reference::Claim(claim_key(object.namespace(), claim)));
+    if kind != Namespace::KIND && template(kind, object).is_none() {
+        return BTreeSet::new();
     }
 
-    for name in api::pod_spec::images(template.spec()) {
-        if let Ok(image) = api::reference::Reference::parse(name) {
-            references
-                .insert(Reference::Image(image.digest().map_or_else(|| image.to_string(), String::from)));
+    let references = needs::of_kind(Some(kind), object).into_iter().filter_map(|need| match need.thing {
+        Thing::Image(name) => Some(Reference::Image(name)),
+        Thing::Claims(_) => Some(Reference::TemplatedClaims(object.namespace().into())),
+        Thing::Object { kind, name, .. } if kind == Network::KIND.kind => Some(Reference::Network(name)),
+        Thing::Object { kind, namespace, name } if kind == PersistentVolumeClaim::KIND.kind => {
+            Some(Reference::Claim(claim_key(&namespace, &name)))
         }
-    }
-    if let Some(digest) = containers::image(object) {
-        references.insert(Reference::Image(digest.into()));
-    }
-    references
+        Thing::Object { .. } | Thing::PullSecret { .. } => None,
+    });
+    references.collect()
 }
 
 /// Adds the markers of the references that a write adds to its transaction.
@@ -204,6 +182,7 @@ pub fn expect_no_new_users(
 
 #[cfg(test)]
 mod tests {
+    use api::network;
     use serde_json::json;
 
     use super::*;

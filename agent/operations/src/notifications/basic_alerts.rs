@@ -60,8 +60,9 @@ fn observe_node(node: &Object) -> Vec<Entry> {
             entry(alert(AlertName::NodeDown, "Dead", summary), Observation::Problem)
         }
         (Health::AgentDown, _) => {
-            let summary =
-                format!("Node {name} responds, but its agent does not. See 'journalctl -u skein' there.");
+            let summary = format!(
+                "Node {name} responds, but its agent does not. See 'journalctl -u skein' there. If the agent runs, open its UDP port, by default 7443."
+            );
             entry(alert(AlertName::NodeDown, "AgentStopped", summary), Observation::Tentative)
         }
         (Health::Healthy | Health::Stale, Some(cause)) => {

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use agent_cluster::store;
 use agent_objects::objects::replicated;
-use api::containers::{ATTACHED, CONTAINER};
 use api::skein_v1::{
     CLUSTER_KIND, ChainLink, ClusterPart, Diagnosis, Health, ObjectRef, RootCause, Severity,
 };
@@ -24,9 +23,6 @@ use crate::reboot_record;
 
 /// Further problems of a namespace wait until these have ended, so that one tenant cannot fill the queues.
 const MAX_PER_NAMESPACE: usize = 50;
-/// Whoever starts a container notices if it exits this early.
-const EARLY_EXIT_SECONDS: i64 = 60;
-const SLOW_START_SECONDS: i64 = 240;
 
 /// The causes that [`basic_alerts`] announces, if they are the entry's own.
 const NODE_REASONS: [&str; 4] = ["NodeDown", "AgentDown", "NodeUnfit", "CannotStartPods"];
@@ -49,7 +45,7 @@ pub fn of(view: &View, list: &[Diagnosis], now: Timestamp) -> Observations {
     }
 
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for entry in list.iter().filter(|entry| !is_seen_by_its_user(view, entry)) {
+    for entry in list {
         for cause in entry.causes.iter().filter(|cause| cause.health.is_fault()) {
             let Some((id, observation)) = observe(entry, cause, &observations) else { continue };
             if observations.contains_key(&id) {
@@ -140,24 +136,6 @@ fn is_unsettled(entry: &Diagnosis) -> bool {
     !entry.health.is_fault() || (entry.object.is_builtin("Node") && entry.causes.iter().any(is_down))
 }
 
-/// Whether it is a Docker-style container that has exited at once, or with a terminal attached.
-fn is_seen_by_its_user(view: &View, entry: &Diagnosis) -> bool {
-    let ObjectRef { namespace, name, .. } = &entry.object;
-    if !entry.object.is_builtin(Pod::KIND.kind) {
-        return false;
-    }
-
-    let Some(pod) = store::get(view, Pod::KIND, namespace, name) else { return false };
-    let Some(status) = Pod::of(&pod).status().container_statuses().next() else { return false };
-    let exit = status.state().terminated();
-    let run = exit.started_at().timestamp().zip(exit.finished_at().timestamp());
-    let was_early = run.is_some_and(|(start, end)| end.duration_since(start).as_secs() < EARLY_EXIT_SECONDS);
-
-    pod.annotation_is_true(CONTAINER)
-        && Pod::of(&pod).has_ended()
-        && (was_early || pod.annotation(ATTACHED).is_some())
-}
-
 /// A slow program without a startup probe fails its readiness probe in every ordinary rollout.
 fn may_be_starting(view: &View, cause: &RootCause, now: Timestamp) -> bool {
     let Some(ChainLink { object, .. }) = cause.chain.last() else { return false };
@@ -167,7 +145,7 @@ fn may_be_starting(view: &View, cause: &RootCause, now: Timestamp) -> bool {
 
     let pod = store::get(view, Pod::KIND, &object.namespace, &object.name);
     let started = pod.and_then(|pod| Pod::of(&pod).status().start_time().timestamp());
-    started.is_some_and(|started| now.duration_since(started).as_secs() < SLOW_START_SECONDS)
+    started.is_some_and(|started| now.duration_since(started).as_secs() < diagnosis::SLOW_START_SECONDS)
 }
 
 /// `None` if a cause is intended, or has a basic alert among `observations`.
@@ -219,7 +197,7 @@ fn alert_name(object: &ObjectRef, reason: &str) -> Option<AlertName> {
         (CLUSTER_KIND | "AddressPool", _) => AlertName::ClusterDegraded,
         ("Credential", _) => AlertName::CredentialExpiring,
         ("Secret", _) => AlertName::CertificateExpiring,
-        ("Node", "DiskPressure" | "StoreDiskLow") => AlertName::DiskFilling,
+        ("Node", "DiskFilling" | "DiskPressure" | "StoreDiskLow") => AlertName::DiskFilling,
         ("Node", _) => AlertName::NodeDegraded,
         (kind, _) if WORKLOAD_KINDS.contains(&kind) => AlertName::WorkloadUnhealthy,
         ("Job" | "CronJob", _) => AlertName::JobUnhealthy,

@@ -114,6 +114,10 @@ impl Source for StoreSource<'_> {
         facts::of(self.inputs)
     }
 
+    fn removed_images(&self) -> std::collections::BTreeMap<String, String> {
+        control::missing::removed_images(self.view)
+    }
+
     fn changed_during_backup(&self) -> Vec<String> {
         agent_storage::backups::changed_claims(self.view)
     }

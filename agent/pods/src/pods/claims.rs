@@ -14,6 +14,7 @@ use agent_disks::volumes::{record_directory, replicated, run_job};
 use agent_objects::objects::Objects;
 use agent_objects::objects::guards::pod_security;
 use agent_objects::objects::references::claim_key;
+use agent_objects::objects::unused_claims::Deletion;
 use api::containers::process::Process;
 use api::pod_security::Level;
 use api::replication::Record;
@@ -123,7 +124,8 @@ pub async fn remove_anonymous(objects: &Objects, pod: &Object) {
         };
 
         // It may be gone already, or in use.
-        if let Err(error) = objects.delete_unused_claim(&claim, Some(pod.uid())).await
+        if let Err(error) =
+            objects.delete_unused_claim(&claim, Deletion::InBulk { leaving_pod_uid: Some(pod.uid()) }).await
             && !matches!(error.code_and_reason().0, 404 | 409)
         {
             warn!(volume = name, %error, "an anonymous volume was not removed; 'skein volume prune' removes it");

@@ -8,11 +8,10 @@ use std::collections::BTreeSet;
 use agent_cluster::store::shared_object;
 use agent_cores::pods::fields::non_empty;
 use agent_disks::images::object_names;
+use api::data_references::{self, DataKind};
 use api::typed::{ConfigMap, Image, Job, Pod, Secret, ServiceAccount, StatefulSet};
 use api::{Object, containers, keys, pod_spec};
 use raft_store::View;
-
-use super::references::{self, DataKind};
 
 /// What keeps a pod's containers from starting.
 #[derive(Debug, Clone, Copy, Default)]
@@ -37,7 +36,7 @@ pub fn of(pod: &Object, view: &View, obstacles: Obstacles) -> Dependencies {
     }
 
     let mut store_keys: BTreeSet<String> = account_key(pod).into_iter().collect();
-    for reference in references::of_pod(pod) {
+    for reference in data_references::of_pod(pod) {
         let kind = if reference.kind == DataKind::Secret { Secret::KIND } else { ConfigMap::KIND };
         store_keys.insert(keys::object(kind, pod.namespace(), reference.name));
     }

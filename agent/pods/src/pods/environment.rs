@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use agent_cores::pods::fields::non_empty;
+use api::data_references::{self, DataKind, Reference};
 use api::quantity::Quantity;
 use api::typed::{
     Container, EnvVarSource, Map, ObjectFieldSelector, Pod, Protocol, ResourceFieldSelector, Service,
@@ -12,7 +13,6 @@ use api::typed::{
 use api::{Object, containers};
 
 use super::allowance::Allowance;
-use super::references::{self, DataKind, Reference};
 use super::spec::{PodContext, SpecError};
 use super::volumes::{empty_if_optional, secret_data, text_data};
 
@@ -45,7 +45,7 @@ pub fn environment(
     };
 
     for source in container.env_from() {
-        let Some(reference) = references::of_env_from(source) else {
+        let Some(reference) = data_references::of_env_from(source) else {
             let what = "envFrom with a source other than configMapRef or secretRef".into();
             return Err(SpecError::Unsupported { what });
         };
@@ -132,7 +132,7 @@ fn value_from(
     source: EnvVarSource<'_>,
     context: &PodContext<'_>,
 ) -> Result<Option<String>, SpecError> {
-    if let Some((reference, key)) = references::of_variable(source) {
+    if let Some((reference, key)) = data_references::of_variable(source) {
         let kind = reference.kind.as_str();
         let name = reference.name;
         return match referenced_entries(reference, context)?.remove(key).map(String::from_utf8) {

@@ -117,10 +117,8 @@ pub struct PodTask {
     probe_result_receiver: mpsc::UnboundedReceiver<Input>,
     probe_result_sender: mpsc::UnboundedSender<Input>,
     probe_results: Vec<Input>,
-    /// A hash of the files in each container's generated volumes.
-    file_hashes: BTreeMap<ContainerName, u64>,
-    /// Held by the task that updates those files.
-    file_update_lock: Arc<Mutex<()>>,
+    /// A hash of the files in each container's generated volumes. The task that updates those files holds the lock.
+    file_hashes: Arc<Mutex<BTreeMap<ContainerName, u64>>>,
     starts: Starts,
     start_result_receiver: mpsc::UnboundedReceiver<Box<starting::StartResult>>,
     start_result_sender: mpsc::UnboundedSender<Box<starting::StartResult>>,
@@ -182,8 +180,7 @@ impl PodTask {
             probe_result_receiver: ended_probes,
             probe_result_sender: probe_ended,
             probe_results: Vec::new(),
-            file_hashes: BTreeMap::new(),
-            file_update_lock: Arc::default(),
+            file_hashes: Arc::default(),
             starts: Starts::default(),
             start_result_receiver: ended_starts,
             start_result_sender: start_ended,

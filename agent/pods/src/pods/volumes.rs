@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent_cores::pods::fields::non_empty;
+use api::data_references::{self, DataKind, Reference};
 use api::typed::{
     ConfigMap, Container, HostPathType, KeyToPath, List, MountPropagation, PersistentVolume,
     PersistentVolumeSpec, Pod, Secret, StorageMedium, Volume, VolumeProjection,
@@ -21,7 +22,6 @@ use serde_json::{Value, json};
 
 use super::allowance::Allowance;
 use super::environment::{downward_api_value, expand_variables};
-use super::references::{self, DataKind, Reference};
 use super::spec::{PodContext, SpecError};
 
 pub type Files = BTreeMap<String, VolumeFile>;
@@ -193,7 +193,7 @@ fn unsupported(what: &str, document: &Value) -> SpecError {
 
 /// Such a volume is kept in memory, so that no secret is written to disk.
 fn holds_secrets(volume: Volume<'_>) -> bool {
-    references::sources(volume)
+    data_references::sources(volume)
         .any(|source| source.secret().exists() || source.service_account_token().exists())
 }
 
@@ -231,7 +231,7 @@ fn project_source(
     context: &PodContext<'_>,
     allowance: &mut Allowance,
 ) -> Result<Option<Files>, SpecError> {
-    if let Some((reference, items)) = references::of_files(source) {
+    if let Some((reference, items)) = data_references::of_files(source) {
         let data = match reference.kind {
             DataKind::ConfigMap => (context.config_map)(reference.name)
                 .map(|data_object| config_map_data(&data_object))

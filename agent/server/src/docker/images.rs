@@ -1,6 +1,6 @@
 //! Describes, tags, removes and prunes the cluster's images. Transfers are in `agent_disks::images`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ::images::Manifest;
@@ -8,13 +8,18 @@ use agent_cluster::clock;
 use agent_cluster::store::{Attempts, TransactError, TransactionBuilder, get_shared, list_shared};
 use agent_disks::disks::pinned::{self, User};
 use agent_disks::images;
+use agent_disks::images::origin::{KEPT_FOR_REVISION, PULLED};
 use agent_disks::images::{ImageError, Images};
-use agent_objects::objects::references::{self, Reference, TEMPLATE_KINDS};
+use agent_objects::objects::references::{self, Reference};
+use agent_objects::objects::users::{self, Graph};
 use agent_objects::objects::{Freshness, Objects, Target, holds, image_pins, state_conflict, write_error};
 use api::errors::ApiError;
-use api::skein_v1::{ImageDetails, RemovedImage};
+use api::needs::FORMER_NAME;
+use api::skein_v1::{Dependent, ImageDetails, RemovedImage, describe_dependents};
 use api::typed::Image;
 use api::{Object, containers};
+use control::features;
+use control::revision_images::digests_of;
 use docker_compat::filters::Filters;
 use docker_compat::image;
 use raft_store::View;
@@ -100,7 +105,8 @@ fn plan_tag(view: &View, from: &str, name: &str) -> Result<(TransactionBuilder, 
 }
 
 /// Removes a name, or with `force` all names of the image whose ID is given. The last name of a container's image is
-/// removed only with `force`, and the image then stays without a tag. A revision's image stays so without `force`.
+/// removed only with `force`, and the image then stays without a tag. Another needed image that cannot be pulled again stays so without
+/// `force`.
 pub async fn remove(objects: &Objects, name: &str, force: bool) -> Result<RemovedImage, ApiError> {
     transact(objects, |view| {
         let records = images::resolve_argument(view, name).map_err(image_error)?;
@@ -158,19 +164,28 @@ fn plan_removal(
         return Ok((plan.put(&key, untagged.to_vec()), removal));
     }
 
-    let mut pins = image_pins::needed(view);
-    pins.retain(|(pin, _)| images::has_digest(record, &pin.digest));
+    let pins = image_pins::of_image(view, record);
+    let dependents = dependents(view, records, |_| true);
+    let is_irreplaceable = !pins.is_empty() || record.annotation(PULLED).is_none();
 
-    if let Some((pin, user)) = pins.first().filter(|_| !force) {
-        if !has_tag {
-            return Err(pinned_message(name, user));
+    if !force && !dependents.is_empty() && is_irreplaceable && view.version() >= features::REVISION_IMAGES {
+        if has_tag {
+            let pinned_digest = pins.first().map_or(digest, |pin| &pin.digest);
+            let (key, mut untagged) =
+                pinned::untagged_record(record, pinned_digest, User::Revision, &clock::uuid());
+            untagged.set_annotation(FORMER_NAME, Image::of(record).spec().reference());
+
+            return Ok((plan.put(&key, untagged.to_vec()), removal));
         }
-
-        let (key, untagged) = pinned::untagged_record(record, &pin.digest, User::Revision, &clock::uuid());
-        return Ok((plan.put(&key, untagged.to_vec()), removal));
+        if record.annotation_is_true(KEPT_FOR_REVISION) {
+            return Err(format!(
+                "image {name} is kept for {}, and goes with its last user: to remove it now, use --force",
+                describe_dependents(&dependents)
+            ));
+        }
     }
 
-    for (pin, _) in &pins {
+    for pin in &pins {
         plan = plan.delete(&pin.key).delete(&holds::key(&pin.digest));
     }
 
@@ -178,13 +193,28 @@ fn plan_removal(
     Ok((plan, removal))
 }
 
-fn pinned_message(image: &str, user: &Object) -> String {
-    format!(
-        "image {image} is kept for {}/{} in namespace {}, and goes with that revision: to remove it now, use --force",
-        user.kind().to_lowercase(),
-        user.name(),
-        user.namespace()
-    )
+/// Who would miss something if these names of one image were removed.
+pub fn dependents(view: &View, records: &[Object], is_visible: impl Fn(&Object) -> bool) -> Vec<Dependent> {
+    let mut all_names = list_shared(view, Image::KIND, None);
+    all_names.retain(|other| records.iter().any(|record| digest_of(record) == digest_of(other)));
+
+    let mut dependents: Vec<Dependent> = Vec::new();
+    for record in records {
+        let mut names = vec![Image::of(record).spec().reference()];
+        names.extend(record.annotation(FORMER_NAME).filter(|name| images::find(view, name).is_none()));
+        if all_names.len() == records.len() {
+            names.extend(digests_of(record));
+        }
+
+        let graph = Graph::for_image(view, record);
+        for dependent in users::dependents(view, &graph.image_users(names), &is_visible) {
+            if dependents.iter().all(|known| known.uid != dependent.uid) {
+                dependents.push(dependent);
+            }
+        }
+    }
+
+    dependents
 }
 
 fn in_use_message(image: &str, pod: &Object, has_tag: bool) -> String {
@@ -205,11 +235,7 @@ struct UnusedImages {
 
 impl UnusedImages {
     fn find_in(view: &View) -> UnusedImages {
-        let mut used_images = BTreeSet::new();
-        for user in TEMPLATE_KINDS.iter().flat_map(|kind| list_shared(view, kind, None)) {
-            image::add_used(&user, &mut used_images);
-        }
-
+        let used_images = Graph::of_images(view).needed_images(&list_shared(view, Image::KIND, None));
         let records = image::unused(&records(view), &used_images).into_iter().cloned().map(Object).collect();
         UnusedImages { view: view.clone(), records }
     }

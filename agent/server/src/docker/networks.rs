@@ -6,12 +6,13 @@ use std::collections::BTreeSet;
 use agent_cluster::clock;
 use agent_cluster::store::{get_shared, list_shared};
 use agent_objects::objects::delete::DeleteOptions;
-use agent_objects::objects::references::{self, USER_KINDS};
+use agent_objects::objects::users::{Graph, User};
 use agent_objects::objects::{Target, WriteOptions, Written, network};
 use api::Object;
 use api::containers::CONTAINER;
 use api::errors::ApiError;
 use api::kinds::Kind;
+use api::needs::Strength;
 use api::network::DEFAULT;
 use api::typed::{Namespace, Network, Pod};
 use docker_compat::filters::{Filters, has_label};
@@ -127,19 +128,14 @@ impl Row {
     }
 }
 
-/// The networks that a pod, workload or namespace names.
+/// The networks that something needs.
 fn used_names(view: &View) -> BTreeSet<String> {
-    let mut names = BTreeSet::new();
-    for kind in USER_KINDS.into_iter().chain([Namespace::KIND]) {
-        for user in list_shared(view, kind, None).iter().filter(|user| !is_old_revision(user)) {
-            names.extend(references::networks(kind, user));
-        }
-    }
-    names
-}
+    let mut networks = list_shared(view, Network::KIND, None);
+    networks.retain(|network| {
+        !Graph::for_object(view, Network::KIND, network).users(Network::KIND, network).is_empty()
+    });
 
-fn is_old_revision(workload: &Object) -> bool {
-    workload.controller_uid().is_some() && workload.0["spec"]["replicas"] == 0
+    networks.iter().map(|network| network.name().into()).collect()
 }
 
 pub fn inspect(scope: Scope<'_>, view: &View, name_or_id: &str) -> Result<Value, ApiError> {
@@ -178,7 +174,7 @@ pub async fn remove(cx: Context<'_>, name_or_id: &str) -> Result<String, ApiErro
     }
 
     let network = find(&cx.linearizable_view().await?, name_or_id)?;
-    remove_network(cx, &network).await
+    remove_network(cx, &network, |user| user.strength != Strength::Rollback).await
 }
 
 /// Removes the unused networks that match and that the caller may delete.
@@ -191,7 +187,7 @@ pub async fn prune(cx: Context<'_>, filters: &Filters) -> Result<Pruned<String>,
 
     let mut pruned = Pruned::default();
     for network in candidates {
-        let result = remove_network(cx, &network).await;
+        let result = remove_network(cx, &network, |_| true).await;
         // As in Docker, removing a network that is in use is forbidden rather than a conflict.
         let is_refused = matches!(
             result,
@@ -208,30 +204,31 @@ pub async fn prune(cx: Context<'_>, filters: &Filters) -> Result<Pruned<String>,
     Ok(pruned)
 }
 
-async fn remove_network(cx: Context<'_>, network: &Object) -> Result<String, ApiError> {
+async fn remove_network(
+    cx: Context<'_>,
+    network: &Object,
+    keeps_it: fn(&User) -> bool,
+) -> Result<String, ApiError> {
     let target = Target::of(Network::KIND, network);
     let options = DeleteOptions::with_uid_of(network);
     let objects = cx.writer(Network::KIND);
 
-    cx.authorized_deletion(target, objects.delete_if(target, &options, check_no_workload)).await?;
+    let check = |network: &Object, view: &View| check_no_workload(network, view, keeps_it);
+    cx.authorized_deletion(target, objects.delete_if(target, &options, check)).await?;
     Ok(display_name(network).into())
 }
 
-/// Every deletion of a network checks for pods. A workload that has none can create one at any moment.
-fn check_no_workload(network: &Object, view: &View) -> Result<(), ApiError> {
-    for kind in USER_KINDS.into_iter().filter(|kind| *kind != Pod::KIND) {
-        for workload in list_shared(view, kind, None) {
-            if !is_old_revision(&workload)
-                && references::networks(kind, &workload).iter().any(|name| name == network.name())
-            {
-                return Err(ApiError::Forbidden(format!(
-                    "network {} is in use by {}: delete the objects that use it first",
-                    network.name(),
-                    network::user_title(&workload)
-                )));
-            }
-        }
-    }
+/// Every deletion of a network checks for pods and namespaces. A workload that has no pod can create one at any moment.
+fn check_no_workload(network: &Object, view: &View, keeps_it: fn(&User) -> bool) -> Result<(), ApiError> {
+    let graph = Graph::for_object(view, Network::KIND, network);
+    let is_workload = |user: &&User| ![Pod::KIND.kind, Namespace::KIND.kind].contains(&user.object.kind());
 
-    Ok(())
+    match graph.users(Network::KIND, network).into_iter().filter(is_workload).find(|user| keeps_it(user)) {
+        Some(user) => Err(ApiError::Forbidden(format!(
+            "network {} is in use by {}: delete the objects that use it first",
+            network.name(),
+            network::user_title(&user.object)
+        ))),
+        None => Ok(()),
+    }
 }

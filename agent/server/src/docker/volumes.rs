@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use agent_cluster::clock;
 use agent_cluster::store::{get_shared, list_shared};
-use agent_objects::objects::unused_claims::ClaimUsers;
+use agent_objects::objects::unused_claims::Deletion;
+use agent_objects::objects::users::{Graph, dependents};
 use agent_objects::objects::{Target, WriteOptions, replicated, state_conflict};
 use api::Object;
 use api::containers::{self, ANONYMOUS, NAME, NAMED, VOLUME, names};
@@ -16,6 +17,8 @@ use api::errors::ApiError;
 use api::nfs::DriverOptions;
 use api::replication::{self, VerificationOutcome};
 use api::skein_v1::ReplicatedVolume;
+use api::skein_v1::describe_dependents;
+use api::skein_v1::pruning::KeptVolume;
 use api::typed::{PersistentVolume, PersistentVolumeClaim, StorageClass};
 use api::volume_usage::VolumeUsage;
 use control::directory::{self, DIRECTORY_FINALIZER, MOVE_PHASE, MOVING_TO};
@@ -174,11 +177,11 @@ fn is_in_scope(cx: Context<'_>, view: &View, claim: &Object) -> bool {
             && foreign_node(cx, view, claim).is_none())
 }
 
-fn is_dangling(claim: &Object, users: &ClaimUsers) -> bool {
-    claim.annotation(VOLUME).is_some() && users.of(claim.name()).next().is_none()
+fn is_dangling(claim: &Object, users: &Graph) -> bool {
+    claim.annotation(VOLUME).is_some() && users.users(CLAIM, claim).is_empty()
 }
 
-fn select(cx: Context<'_>, view: &View, users: &ClaimUsers, filters: &Filters) -> Vec<Arc<Object>> {
+fn select(cx: Context<'_>, view: &View, users: &Graph, filters: &Filters) -> Vec<Arc<Object>> {
     let matches = |claim: &Object| {
         filters.matches(|field, value| match field {
             "name" => filters.matches_name(names::display_name(&claim.0)),
@@ -197,7 +200,7 @@ fn select(cx: Context<'_>, view: &View, users: &ClaimUsers, filters: &Filters) -
 }
 
 pub fn list(cx: Context<'_>, view: &View, filters: &Filters) -> Vec<Value> {
-    let users = ClaimUsers::in_namespace(view, cx.namespace);
+    let users = Graph::of_namespace(view, cx.namespace);
     select(cx, view, &users, filters).iter().map(|claim| describe(cx, view, claim)).collect()
 }
 
@@ -276,7 +279,7 @@ fn needs_directory(view: &View, claim: &Object) -> bool {
         && tentative::node(claim).is_none()
         && tentative::is_eligible(claim, &classes)
         && Driver::Local.options_of(&claim.0).is_none()
-        && is_dangling(claim, &ClaimUsers::in_namespace(view, claim.namespace()))
+        && is_dangling(claim, &Graph::for_object(view, CLAIM, claim))
 }
 
 fn string_pairs(map: Option<serde_json::Map<String, Value>>) -> impl Iterator<Item = (String, String)> {
@@ -352,6 +355,10 @@ fn check_usable(
 
 /// Removes a volume that nothing uses, with its data.
 pub async fn remove(cx: Context<'_>, name: &str) -> Result<(), ApiError> {
+    remove_named(cx, name, Deletion::ByName).await
+}
+
+async fn remove_named(cx: Context<'_>, name: &str, deletion: Deletion<'_>) -> Result<(), ApiError> {
     let view = cx.linearizable_view().await?;
     let claim = find(cx, &view, name)?;
     if !is_in_scope(cx, &view, &claim) {
@@ -360,13 +367,13 @@ pub async fn remove(cx: Context<'_>, name: &str) -> Result<(), ApiError> {
         )));
     }
 
-    remove_claim(cx, &claim).await
+    remove_claim(cx, &claim, deletion).await
 }
 
 /// Removes the anonymous volumes of a container that no longer exists, except those that something else uses.
 pub async fn remove_anonymous(cx: Context<'_>, pod: &Object) -> Result<(), ApiError> {
     for name in containers::anonymous_claims(pod) {
-        match remove(cx, name).await {
+        match remove_named(cx, name, Deletion::InBulk { leaving_pod_uid: None }).await {
             Err(error) if is_gone_or_needed(&error) => {}
             remove_result => remove_result?,
         }
@@ -382,18 +389,30 @@ pub async fn prune(
     include_named: bool,
 ) -> Result<PrunedVolumes, ApiError> {
     let view = cx.linearizable_view().await?;
-    let users = ClaimUsers::in_namespace(&view, cx.namespace);
-    let mut candidates = select(cx, &view, &users, filters);
-    candidates.retain(|claim| is_dangling(claim, &users));
+    let users = Graph::of_namespace(&view, cx.namespace);
 
     let mut pruned = PrunedVolumes::default();
-    for claim in candidates {
-        if !include_named && claim.annotation(VOLUME) != Some(ANONYMOUS) {
+    for claim in select(cx, &view, &users, filters).iter().filter(|claim| claim.annotation(VOLUME).is_some())
+    {
+        let is_selected = include_named || claim.annotation(VOLUME) == Some(ANONYMOUS);
+        let claim_users = users.users(CLAIM, claim);
+
+        if let Some(strongest) = claim_users.first() {
+            // Nobody expects a volume that a pod has to be pruned.
+            let dependents = dependents(&view, &claim_users, |_| true);
+            if is_selected && !dependents.is_empty() && strongest.object.kind() != api::typed::Pod::KIND.kind
+            {
+                let name = names::display_name(&claim.0).into();
+                pruned.kept_needed.push(KeptVolume { name, users: describe_dependents(&dependents) });
+            }
+            continue;
+        }
+        if !is_selected {
             pruned.kept_named += 1;
             continue;
         }
 
-        let result = remove_claim(cx, &claim).await;
+        let result = remove_claim(cx, claim, Deletion::InBulk { leaving_pod_uid: None }).await;
         if !pruned.volumes.record(result.map(|()| names::display_name(&claim.0).into())) {
             break;
         }
@@ -401,8 +420,8 @@ pub async fn prune(
     Ok(pruned)
 }
 
-async fn remove_claim(cx: Context<'_>, claim: &Object) -> Result<(), ApiError> {
-    cx.authorized_deletion(Target::of(CLAIM, claim), cx.writer(CLAIM).delete_unused_claim(claim, None))
+async fn remove_claim(cx: Context<'_>, claim: &Object, deletion: Deletion<'_>) -> Result<(), ApiError> {
+    cx.authorized_deletion(Target::of(CLAIM, claim), cx.writer(CLAIM).delete_unused_claim(claim, deletion))
         .await?;
 
     // The removal continues after a timeout.

@@ -267,6 +267,14 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
             Attributes::resource("get", group, plural).named(namespace, name)
         }
         Endpoint::DiagnoseConnection(namespace, pod) => core("get", "pods", namespace, pod),
+        // The users of these are in any namespace.
+        Endpoint::NeededBy(_, "networks", _) => return with_workload_lists(&[skein("list", "networks")], ""),
+        Endpoint::ImageNeededBy | Endpoint::DiskUsage(_) => {
+            return with_workload_lists(&[skein("list", "images")], "");
+        }
+        Endpoint::NeededBy(namespace, resource, name) => {
+            Attributes::resource("get", "", resource).named(namespace, name)
+        }
 
         Endpoint::Notifications => skein("get", "cluster/notifications"),
         // A receiver learns about all namespaces, and its URL makes a node send requests to any address.
@@ -404,6 +412,8 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         }
         Endpoint::RemoveNetwork | Endpoint::PruneNetworks => skein("list", "networks"),
         Endpoint::PruneContainers(namespace) => core("list", "pods", namespace, ""),
+        Endpoint::PruneRevisions(namespace) => return with_workload_lists(&[], namespace),
+        Endpoint::PruneAllRevisions => return with_workload_lists(&[], ""),
         Endpoint::PruneImages => {
             return with_workload_lists(&[skein("list", "images"), skein("delete", "images")], "");
         }

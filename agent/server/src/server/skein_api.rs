@@ -17,6 +17,7 @@ pub(crate) mod images;
 mod join_tokens;
 pub(crate) mod machine_usage;
 pub mod maintenance;
+mod needs;
 pub(crate) mod network;
 pub(crate) mod new_containers;
 mod nodes;
@@ -196,6 +197,11 @@ async fn dispatch(
         Endpoint::DiagnoseConnection(namespace, pod) => {
             diagnosis::connection(server, caller, namespace, pod, &query).await
         }
+        Endpoint::NeededBy(namespace, resource, name) => {
+            needs::object(server, caller, namespace, resource, name).await
+        }
+        Endpoint::DiskUsage(namespace) => needs::disk_usage(server, caller, namespace).await,
+        Endpoint::ImageNeededBy => needs::image(server, caller, query.get("name").unwrap_or_default()).await,
 
         Endpoint::Notifications => notifications::status(&server.keyring).await,
         Endpoint::SetReceiver(name) => {
@@ -280,6 +286,10 @@ async fn dispatch(
         Endpoint::Build => build::start(&server.builder, read_json(request).await?, ()).await,
         Endpoint::PlanBuild => build::plan(&query, request).await,
         Endpoint::RespondToSsh(_) => build::respond_to_ssh(&server.builder, read_json(request).await?),
+        Endpoint::PruneRevisions(namespace) => {
+            needs::prune_revisions(context(namespace), query.get("keep")).await
+        }
+        Endpoint::PruneAllRevisions => needs::prune_revisions(context(""), query.get("keep")).await,
         Endpoint::PruneBuildCache => build::prune(&server.builder).await,
         Endpoint::CheckRemoteBuild(namespace) => {
             remote_build::check(&server.builder, caller, namespace, request).await

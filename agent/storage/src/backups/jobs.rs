@@ -266,12 +266,9 @@ impl Backups {
 
     async fn find_repository(&self) -> Result<(), BackupError> {
         let Settings { location, .. } = Settings::from_view(&self.linearizable_view().await?)?;
-        tokio::fs::metadata(Path::new(&location).join("config")).await.map(drop).map_err(|error| {
-            let node = self.cluster.name();
-            BackupError::Invalid(format!(
-                "there is no repository in {location} on {node} ({error}): mount its disk"
-            ))
-        })
+        let problem = super::readiness::directory_problem(&location, self.cluster.name()).await;
+
+        problem.map_or(Ok(()), |problem| Err(BackupError::Invalid(problem)))
     }
 
     /// Cleans up after an agent that was stopped during a backup.

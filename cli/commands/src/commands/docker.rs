@@ -5,6 +5,7 @@ pub(crate) mod buildx;
 pub(crate) mod compose;
 pub(crate) mod containers;
 pub(crate) mod cp;
+mod disk_usage;
 pub(crate) mod image;
 pub(crate) mod images;
 pub(crate) mod info;

@@ -54,7 +54,6 @@ const HINTS: &[(&str, Hint)] = &[
         "context",
         Instead("skein uses kubeconfig contexts: select one with --context, or a local agent with --socket"),
     ),
-    ("system df", Instead("'skein images' lists the images with their sizes")),
     ("system events", Instead("'skein events --filter type=container' follows the events of containers")),
     ("system info", Instead("'skein info' shows a summary of the cluster")),
     ("secret create", Instead("use 'skein create secret generic NAME --from-file=FILE'")),

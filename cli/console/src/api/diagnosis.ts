@@ -65,6 +65,7 @@ export interface Diagnosis {
   summary: string;
   causes: Cause[];
   backends: Route[];
+  notes?: string[];
 }
 
 interface ProblemList {

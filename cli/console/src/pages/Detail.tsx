@@ -75,6 +75,9 @@ export function Detail<T extends ApiObject>({ resource, route, section, title, a
       <>
         {note && <Note>{note}</Note>}
         {diagnosis && diagnosis.causes.length > 0 && <Causes diagnosis={diagnosis} />}
+        {diagnosis?.notes?.map((note) => (
+          <Note key={note}>{note}</Note>
+        ))}
         <Facts facts={{ ...facts, ...commonFacts(object) }} />
         {overview}
       </>

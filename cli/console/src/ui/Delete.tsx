@@ -3,11 +3,12 @@
 import { useAllowed } from "../api/access";
 import { qualifiedName } from "../api/discovery";
 import { codeOf } from "../api/http";
+import { useReport } from "../api/report";
 import { objectPath, type Resource } from "../api/resources";
 import type { ApiObject } from "../api/types";
 import { controllerOf } from "../model/health";
 import { Action, change, FORBIDDEN } from "./Action";
-import { Prose } from "./basics";
+import { Note, Prose } from "./basics";
 
 /** The kinds whose deletion loses more than a manifest can restore. The user confirms it by typing the name. */
 const LOSSES = new Map([
@@ -23,6 +24,30 @@ function consequenceOf(resource: Resource, object: ApiObject) {
   if (owner) return `Its ${owner.kind} may replace it.`;
   if (qualifiedName(resource) === "pods") return "It has no controller, so nothing will replace it.";
   return `This ${resource.kind} is deleted with the objects that it owns. This cannot be undone.`;
+}
+
+/** The kinds that other objects need by name. */
+const NEEDED_KINDS = ["configmaps", "secrets", "persistentvolumeclaims", "serviceaccounts", "networks.skein.dev"];
+const NEEDS_INTERVAL_MS = 5_000;
+const MAX_NAMED_USERS = 5;
+
+interface Dependent {
+  title: string;
+  strength: string;
+}
+
+/** An older agent, or a user who may only delete, learns of none. */
+function Users({ resource, object }: { resource: Resource; object: ApiObject }) {
+  const { namespace = "default", name } = object.metadata;
+  const path = `/skein/v1/needs/${namespace}/${resource.plural}/${encodeURIComponent(name)}`;
+  const users = useReport<{ users: Dependent[] }>(path, NEEDS_INTERVAL_MS).value?.users ?? [];
+  if (users.length === 0) return null;
+
+  const describe = ({ title, strength }: Dependent) =>
+    strength === "rollback" ? `an earlier revision of ${title}` : title;
+  const named = users.slice(0, MAX_NAMED_USERS).map(describe).join(", ");
+  const rest = users.length > MAX_NAMED_USERS ? ` and ${users.length - MAX_NAMED_USERS} more` : "";
+  return <Note tone="bad">{`It is needed by ${named}${rest}.`}</Note>;
 }
 
 export function Delete({ resource, object }: { resource: Resource; object: ApiObject }) {
@@ -49,6 +74,7 @@ export function Delete({ resource, object }: { resource: Resource; object: ApiOb
       <p>
         <Prose text={loss ?? consequenceOf(resource, object)} />
       </p>
+      {NEEDED_KINDS.includes(qualifiedName(resource)) && <Users resource={resource} object={object} />}
       {loss && (
         <label class="field">
           Type its name to confirm <input name="name" required autocomplete="off" spellcheck={false} />

@@ -227,6 +227,8 @@ pub struct BackupHealth {
     pub last_success: Option<Timestamp>,
     pub last_result: Option<BackupResult>,
     pub overdue: bool,
+    /// The repository is a directory that its node does not have, or that node has been removed.
+    pub is_repository_missing: bool,
     /// The result of the repository's last check, or `Damaged` while earlier damage remains.
     pub check_result: Option<CheckResult>,
     pub last_passed_check: Option<Timestamp>,

@@ -163,6 +163,9 @@ pub struct Diagnosis {
     pub causes: Vec<RootCause>,
     /// The paths of an Ingress or a route, or the ports of a Service.
     pub backends: Vec<BackendState>,
+    /// What may be intended, and so does not affect the health. Lists have none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
     /// The node has no quorum, and has used its last known state.
     pub is_stale: bool,
 }

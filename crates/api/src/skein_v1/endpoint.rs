@@ -132,6 +132,10 @@ endpoints! {
     /// `resource` is as in [`super::split_diagnosed_resource`].
     Diagnose(namespace, resource, name) = GET ["diagnosis", namespace, resource, name];
     DiagnoseConnection(namespace, pod) = GET ["connection", namespace, pod];
+    /// `resource` is the plural of one of [`crate::needs::NEEDED_KINDS`]. The namespace of a network is ignored.
+    NeededBy(namespace, resource, name) = GET ["needs", namespace, resource, name];
+    ImageNeededBy = GET ["images", "needs"];
+    DiskUsage(namespace) = GET ["disk-usage", namespace];
 
     // Notifications.
     Notifications = GET ["notifications"];
@@ -196,6 +200,9 @@ endpoints! {
     PruneImages = POST ["prune", "images"];
     Build = POST ["build"];
     PlanBuild = POST ["build-plan"];
+    /// `keep` in the query is the number of earlier revisions that each workload keeps.
+    PruneRevisions(namespace) = POST ["prune", "revisions", namespace];
+    PruneAllRevisions = POST ["prune", "revisions"];
     PruneBuildCache = DELETE ["build-cache"];
     CheckRemoteBuild(namespace) = POST ["builds", namespace, "check"];
     RemoteBuild(namespace) = POST ["builds", namespace];

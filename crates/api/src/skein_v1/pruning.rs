@@ -48,6 +48,16 @@ pub struct PrunedVolumes {
     pub volumes: Pruned<String>,
     /// The number of unused volumes that were kept because they have a name.
     pub kept_named: usize,
+    /// The volumes that no pod mounts, but that something else needs.
+    #[serde(default)]
+    pub kept_needed: Vec<KeptVolume>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct KeptVolume {
+    pub name: String,
+    /// A phrase.
+    pub users: String,
 }
 
 /// The result of pruning images.

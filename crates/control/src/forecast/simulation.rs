@@ -1,7 +1,7 @@
 //! Marks a node as dead or updates a workload in a [`Control`]'s cache, runs the controllers until nothing changes, and
 //! restores the cache.
 //!
-//! Time jumps from timer to timer. The other nodes are ideal: a pod is ready as soon as it is scheduled, and a
+//! Time jumps from timer to timer. The other nodes are ideal: a pod that has what it needs is ready as soon as it is scheduled, and a
 //! terminating one takes its whole grace period. A replicated volume switches its primary at once. The cost depends on what changes, not on the size of the state.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ use crate::health::{self, Health};
 use crate::key::ObjectKey;
 use crate::queue::Work;
 use crate::step::Step;
-use crate::{Control, Now, nodes, replication, to_monotonic_millis};
+use crate::{Control, Now, missing, nodes, replication, to_monotonic_millis};
 
 /// The simulation ends this long after the failure. Anything later is treated as never happening.
 const HORIZON_MS: u64 = 3_600_000;
@@ -35,6 +35,8 @@ pub struct Outcome {
     pub started: Vec<(Object, u64)>,
     /// New pods without a node, with the reason.
     pub unschedulable: Vec<(Object, String)>,
+    /// New pods that lack something else, with the reason.
+    pub unstartable: Vec<(Object, String)>,
     /// Pods of other nodes that were stopped, as they were before, with the reason.
     pub displaced: Vec<(Object, String)>,
     /// Pods of the dead node that were not replaced at once, with the reason.
@@ -64,6 +66,7 @@ struct Simulation<'a> {
     events: BTreeMap<String, String>,
     wait_reasons: BTreeMap<String, String>,
     refusals: Vec<String>,
+    removed_images: BTreeMap<String, String>,
     reconciliations: usize,
     /// The workload whose update is simulated.
     updated: Option<ObjectKey>,
@@ -93,6 +96,7 @@ pub fn run(
         events: BTreeMap::new(),
         wait_reasons: BTreeMap::new(),
         refusals: Vec::new(),
+        removed_images: missing::removed_images(view),
         reconciliations: 0,
         updated: None,
     };
@@ -264,7 +268,11 @@ impl Simulation<'_> {
                 Some(_) if !has_ended => {
                     step.put(key.clone(), Pod::KIND, self.in_phase(pod, PodPhase::Failed))
                 }
-                None if !has_ended && phase != PodPhase::Running && self.is_newly_placed(key, pod) => {
+                None if !has_ended
+                    && phase != PodPhase::Running
+                    && self.is_newly_placed(key, pod)
+                    && self.obstacle(pod).is_none() =>
+                {
                     step.put(key.clone(), Pod::KIND, self.in_phase(pod, PodPhase::Running));
                     let elapsed_seconds = (self.now.millis - self.started_at.millis).div_ceil(1000);
                     started.push((pod.uid().to_string(), elapsed_seconds));
@@ -282,6 +290,10 @@ impl Simulation<'_> {
         self.start_seconds.extend(started);
         self.apply(step);
         has_acted
+    }
+
+    fn obstacle(&self, pod: &Object) -> Option<String> {
+        missing::obstacle(self.view, pod, &self.removed_images)
     }
 
     fn in_phase(&self, pod: &Object, phase: PodPhase<'_>) -> Object {
@@ -326,6 +338,10 @@ impl Simulation<'_> {
                     let reason = conditions::get(pod, "PodScheduled").map(|condition| condition.message());
                     let reason = reason.unwrap_or("It waits for a scheduling gate or another scheduler");
                     outcome.unschedulable.push((pod.clone(), reason.into()));
+                } else if let Some(obstacle) = self.obstacle(pod) {
+                    outcome
+                        .unstartable
+                        .push((pod.clone(), format!("Its replacement cannot start, because {obstacle}")));
                 }
             }
 

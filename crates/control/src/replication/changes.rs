@@ -1,6 +1,6 @@
 //! The changes that nodes make to a record. [`super::roles`] decides when each is safe.
 
-use api::replication::{Record, Replica, ReplicaState, Request};
+use api::replication::{Record, Replica, ReplicaState, Request, VerificationOutcome};
 
 /// Takes over a record from another store, which may be older than the copies. Nothing that it says about their data
 /// is believed.
@@ -77,6 +77,12 @@ fn withdraw_choice(record: &mut Record) {
 fn forget_differences(record: &mut Record) {
     record.mismatch = None;
     record.verification.take_if(|verification| verification.end.is_none());
+
+    // Its time still schedules the next one, but it has not read the new copy.
+    let end = record.verification.as_mut().and_then(|verification| verification.end.as_mut());
+    if let Some(end) = end.filter(|end| end.outcome == VerificationOutcome::Complete) {
+        end.outcome = VerificationOutcome::Cancelled;
+    }
 }
 
 /// The primary continues alone. This also settles the current request, unless that is for a user's promotion.

@@ -25,6 +25,11 @@ pub struct NodeInfo<'a> {
     summary: NodeSummary,
 }
 
+/// Whether a node has the labels that a pod's selector and required affinity ask for.
+pub fn is_selected_by(node: &Object, pod: &Object) -> bool {
+    NodeInfo::read(&ObjectKey::new(Node::KIND, "", node.name()), node).is_selected(pod)
+}
+
 impl std::ops::Deref for NodeInfo<'_> {
     type Target = NodeSummary;
 

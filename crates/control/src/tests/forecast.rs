@@ -243,3 +243,22 @@ fn update_is_reported_if_it_stops_a_pod_that_cannot_be_replaced() {
         );
     }
 }
+
+#[test]
+fn replacement_without_its_config_map_is_an_outage() {
+    let mut fixture = Fixture::new(&["a", "b", "c"]);
+    let mut web = deployment("web", 1);
+    web["spec"]["template"]["spec"]["containers"][0]["envFrom"] =
+        json!([{"configMapRef": {"name": "settings"}}]);
+    let settings = fixture.create("ConfigMap", json!({"metadata": {"name": "settings"}}));
+    fixture.create("Deployment", web);
+    fixture.converge();
+
+    let node = fixture.active_pods()[0].text("/spec/nodeName").to_string();
+    assert_eq!(forecaster(&fixture).predict(partial_forecast(&node, true)).risks, ["interruption"]);
+
+    fixture.remove(&settings);
+    let forecast = forecaster(&fixture).predict(partial_forecast(&node, true));
+    assert_eq!(forecast.risks, ["outage"]);
+    assert!(forecast.workloads[0].reason.ends_with("ConfigMap settings does not exist"));
+}

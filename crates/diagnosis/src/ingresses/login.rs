@@ -176,3 +176,7 @@ pub fn recent_events(reader: &Reader<'_>, ingress: &Object) -> Vec<Recorded> {
     events.retain(|event| reader.is_within(EVENT_VALIDITY_SECONDS, event.time));
     events
 }
+
+pub fn is_login_outage(cause: &Cause) -> bool {
+    cause.message().starts_with(FAILURE)
+}

@@ -5,18 +5,23 @@ use api::containers::{current_run, lifecycle};
 use api::quantity::Quantity;
 use api::reference::OWN_REGISTRY;
 use api::skein_v1::Health;
-use api::typed::{Container, ContainerStateTerminated, ContainerStatus, Pod, RestartPolicy, Secret};
+use api::typed::{
+    ConditionStatus, Container, ContainerStateTerminated, ContainerStatus, Pod, RestartPolicy, Secret,
+};
 use jiff::Timestamp;
 
 use super::configuration;
 use crate::finding::{Cause, missing_link};
-use crate::reader::Reader;
+use crate::latent;
+use crate::reader::{Reader, condition};
 use crate::summary::{is_unhealthy, last_restart};
 
 /// A container that keeps crashing counts as recovered once it has run for this long.
 pub const STABLE_AFTER_SECONDS: i64 = 60;
 /// How long a crash counts if the container has had several, each after a longer run.
 pub const RESTART_WINDOW_SECONDS: i64 = 300;
+/// How long any program may fail its first readiness probes.
+const WARM_UP_SECONDS: i64 = 20;
 /// No program starts with less.
 const MIN_MEMORY_BYTES: i64 = 64 << 10;
 /// The exit codes of a process that has received SIGKILL or SIGTERM.
@@ -116,6 +121,11 @@ impl Subject<'_> {
         // The node alternates between two wordings of one failure.
         let detail = detail.strip_prefix(&format!("Back-off pulling image \"{image}\": ")).unwrap_or(detail);
         let failure = format!("{} cannot get the image {image}", self.title());
+
+        if let Some(remedy) = latent::removed_image_remedy(self.reader, image) {
+            return Cause::failing("ImageUnavailable", &format!("{failure}: its name was removed"))
+                .remedy(&remedy);
+        }
 
         // The node has only text for the failure. Credentials do not help with this one.
         if image.starts_with(OWN_REGISTRY) && detail.contains("not in the cluster's registry") {
@@ -351,6 +361,18 @@ impl Subject<'_> {
             && self.reader.is_within(STABLE_AFTER_SECONDS, last_restart(self.status))
     }
 
+    /// A readiness probe sets no deadline for the start. A program that listens already is probably probed wrongly.
+    fn is_starting_slowly(&self, started: Option<Timestamp>) -> bool {
+        let unready = condition(self.pod, "Ready", ConditionStatus::False);
+        let has_been_ready = unready.and_then(|entry| entry.last_transition_time().timestamp()) > started;
+        if has_been_ready || !self.reader.is_within(super::SLOW_START_SECONDS, started) {
+            return false;
+        }
+
+        self.reader.is_within(WARM_UP_SECONDS, started)
+            || self.reader.listeners(self.pod).is_some_and(|ports| ports.is_empty())
+    }
+
     fn unready_cause(&self, started: Option<Timestamp>) -> Option<Cause> {
         let title = self.title();
 
@@ -373,7 +395,8 @@ impl Subject<'_> {
         }
 
         let attempts_seconds = probe.period_seconds().unwrap_or(10) * probe.failure_threshold().unwrap_or(3);
-        let is_starting = self.reader.is_within(probe.initial_delay_seconds() + attempts_seconds, started);
+        let is_starting = self.reader.is_within(probe.initial_delay_seconds() + attempts_seconds, started)
+            || self.is_starting_slowly(started);
         let health = if is_starting { Health::Progressing } else { Health::Failing };
         let detail = self.probe_failure("Readiness", started).unwrap_or_default();
 

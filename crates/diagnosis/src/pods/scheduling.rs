@@ -95,7 +95,7 @@ pub fn causes(reader: &Reader<'_>, pod: &Object, claim_causes: Vec<(String, Caus
         return vec![outage.reworded(&format!("The pod is pinned to node {name}, which is not ready"))];
     }
 
-    let cause = from_verdict(pod, verdict);
+    let cause = from_verdict(pod, verdict, matches_no_node(reader, pod));
     let mut named_claims = claim_causes.iter().filter(|(claim, _)| verdict.contains(&format!("\"{claim}\"")));
     let cause = match named_claims.next() {
         Some((_, claim_cause)) => cause.continued_by(claim_cause),
@@ -176,8 +176,19 @@ fn device_remedy(reader: &Reader<'_>, pod: &Object, verdict: &str) -> Option<Str
     ))
 }
 
-fn from_verdict(pod: &Object, verdict: &str) -> Cause {
-    let obstacle = OBSTACLES.iter().find(|(phrase, ..)| verdict.contains(phrase));
+/// Whether the caller can know that no node has the labels that a pod asks for, not even one that is down.
+pub fn matches_no_node(reader: &Reader<'_>, pod: &Object) -> bool {
+    let nodes = reader.list(Node::KIND, "");
+    nodes.is_some_and(|nodes| !nodes.iter().any(|node| control::is_selected_by(node, pod)))
+}
+
+fn from_verdict(pod: &Object, verdict: &str, matches_no_node: bool) -> Cause {
+    // The scheduler names only the first obstacle of each node, which is its state if it is down.
+    let obstacle = if matches_no_node {
+        OBSTACLES.iter().find(|(_, reason, _)| *reason == NO_MATCHING_NODE)
+    } else {
+        OBSTACLES.iter().find(|(phrase, ..)| verdict.contains(phrase))
+    };
     let (_, reason, remedy) = obstacle.copied().unwrap_or(("", "Unschedulable", ""));
 
     let rules: Vec<String> = required_rules(pod).map(describe_rule).collect();

@@ -367,6 +367,10 @@ impl Source for Cluster {
         (self.facts)()
     }
 
+    fn removed_images(&self) -> std::collections::BTreeMap<String, String> {
+        [("docker.io/library/removed:1".into(), "0123456789ab".into())].into()
+    }
+
     fn changed_during_backup(&self) -> Vec<String> {
         Vec::new()
     }

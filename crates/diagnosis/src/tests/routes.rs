@@ -47,8 +47,8 @@ fn service_without_pods_or_a_selector_is_explained() {
     let mut cluster = without_endpoints();
     cluster.remove("Pod/web-1");
     cluster.set("Deployment/web", "spec.replicas", json!(0));
-    cluster.expect("Service/web", Failing, "NoReplicas", "scaled to 0");
-    assert_eq!(cluster.diagnose("Deployment/web").health, Healthy);
+    assert!(cluster.diagnose("Service/web").notes[0].contains("scaled to 0"));
+    assert_eq!(cluster.problems(), [""; 0]);
 
     cluster.set("Service/web", "spec.selector", json!({}));
     cluster.expect("Service/web", Failing, "NoEndpoints", "neither a selector");

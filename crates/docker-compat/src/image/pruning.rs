@@ -1,49 +1,14 @@
-//! Decides which images are unused.
-//!
-//! An image is in use if a pod or a workload's template refers to it, or a container or a stack's revision is
-//! pinned to it.
+//! Decides which images may be pruned, and how much space that frees.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::reference::{OWN_REGISTRY, Reference};
-use api::stacks::IMAGE_DIGESTS;
-use api::{Object, containers};
+use api::reference::OWN_REGISTRY;
 use serde_json::Value;
 
 use super::{is_dangling, text};
 
-/// Adds the images that a pod or workload uses.
-pub fn add_used(object: &Object, used: &mut BTreeSet<String>) {
-    collect_images(&object.0, used);
-    used.extend(containers::image(object).map(|digest| format!("@{digest}")));
-}
-
-/// Collects the `image` of every container and volume, and the digests of a stack's template, anywhere in a document.
-fn collect_images(value: &Value, images: &mut BTreeSet<String>) {
-    match value {
-        Value::Array(items) => items.iter().for_each(|item| collect_images(item, images)),
-        Value::Object(fields) => {
-            if let Some(digests) = fields.get(IMAGE_DIGESTS).and_then(Value::as_str) {
-                images.extend(digests.split(',').map(|digest| format!("@{digest}")));
-            }
-
-            for (name, value) in fields {
-                let reference =
-                    if name == "image" { value.as_str().or(value["reference"].as_str()) } else { None };
-                match reference.map(Reference::parse) {
-                    Some(Ok(image)) => _ = images.insert(image.to_string()),
-                    _ => collect_images(value, images),
-                }
-            }
-        }
-        _ => {}
-    }
-}
-
-/// The records that may be pruned.
+/// The records that may be pruned. `used` are names and digests, as [`api::needs::images`] gives them.
 pub fn unused<'a>(images: &'a [Value], used: &BTreeSet<String>) -> Vec<&'a Value> {
-    let digests = used.iter().filter_map(|name| Some(name.split_once('@')?.1));
-    let digests: BTreeSet<&str> = digests.filter(|digest| !digest.is_empty()).collect();
     // Only users delete what they pushed under a tag. Its referrers, such as signatures, are kept with it.
     let is_pushed = |image: &Value| {
         !is_dangling(image) && text(image, "/spec/reference").starts_with(&format!("{OWN_REGISTRY}/"))
@@ -54,9 +19,11 @@ pub fn unused<'a>(images: &'a [Value], used: &BTreeSet<String>) -> Vec<&'a Value
         pushed_blobs.flatten().filter_map(|blob| blob["digest"].as_str()).collect();
 
     let is_used = |image: &Value| {
-        let own_digests = [text(image, "/spec/digest"), text(image, "/spec/index")];
-        used.contains(text(image, "/spec/reference"))
-            || own_digests.iter().any(|digest| digests.contains(digest))
+        let platforms = image["spec"]["platforms"].as_array().into_iter().flatten();
+        let own_names =
+            ["/spec/reference", "/spec/digest", "/spec/index"].map(|pointer| text(image, pointer));
+
+        platforms.map(|platform| text(platform, "/digest")).chain(own_names).any(|name| used.contains(name))
             || is_pushed(image)
             || pushed_blobs.contains(text(image, "/spec/subject"))
     };
@@ -109,9 +76,9 @@ mod tests {
             signature,
         ];
 
-        let mut used = BTreeSet::new();
         let template = json!({"spec": {"containers": [{"image": "web:1"}], "initContainers": [{"image": format!("fixed@{digest}")}]}});
-        collect_images(&json!({"items": [{"spec": {"template": template}}]}), &mut used);
+        let used =
+            BTreeSet::from_iter(api::needs::images(&api::Object(json!({"spec": {"template": template}}))));
 
         let names = |all| {
             let mut pruned = unused(&images, &used);

@@ -366,7 +366,9 @@ impl Loader<'_> {
     fn check_size(&self, blob: &Descriptor) -> Result<(), ArchiveError> {
         let digest = blob.digest;
         let staged = self.staged.get(&digest).map(|(_, size)| *size);
-        match staged.or_else(|| self.store.size(&digest)) {
+        let stored_size = || self.store.renew(&digest).then(|| self.store.size(&digest)).flatten();
+
+        match staged.or_else(stored_size) {
             None => Err(ArchiveError::MissingBlob(digest)),
             Some(got) if got != blob.size => {
                 Err(ArchiveError::WrongSize { digest, expected: blob.size, got })

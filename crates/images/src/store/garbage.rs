@@ -51,6 +51,27 @@ impl ImageStore {
         min_age: Duration,
         now: i64,
     ) -> Result<Collected, CollectError> {
+        let is_old = |path: &Path| is_older(path, min_age, now);
+        self.collect(live, in_use, |blob| is_old(&self.blob_path(blob)), is_old)
+    }
+
+    /// Like [`Self::collect_garbage`], but removes only the [settled](Self::settle) blobs, whatever their age. A layer
+    /// can be unpacked again, so its age does not count either.
+    pub fn collect_removed_images(
+        &self,
+        live: &BTreeSet<Digest>,
+        in_use: impl Fn() -> BTreeSet<Digest>,
+    ) -> Result<Collected, CollectError> {
+        self.collect(live, in_use, |blob| self.is_settled(blob), |_| true)
+    }
+
+    fn collect(
+        &self,
+        live: &BTreeSet<Digest>,
+        in_use: impl Fn() -> BTreeSet<Digest>,
+        is_blob_due: impl Fn(&Digest) -> bool,
+        is_layer_due: impl Fn(&Path) -> bool,
+    ) -> Result<Collected, CollectError> {
         let roots = live | &in_use();
         let mut live_blobs = roots.clone();
         let mut live_layers = BTreeSet::new();
@@ -61,13 +82,11 @@ impl ImageStore {
             live_layers.extend(self.layer_names(manifest).unwrap_or_default());
         }
 
-        let is_old = |path: &Path| is_older(path, min_age, now);
         let mut collected = Collected::default();
-
         let mut result = self.remove_quarantined_except(&live_blobs);
 
         for (digest, size) in self.list()?.into_iter().filter(|(digest, _)| !live_blobs.contains(digest)) {
-            match self.remove_blob_if(&digest, is_old) {
+            match self.remove_blob_if(&digest, &is_blob_due) {
                 Ok(true) => {
                     collected.blobs.push(digest);
                     collected.bytes += size;
@@ -77,7 +96,7 @@ impl ImageStore {
             }
         }
 
-        let is_garbage = |name: &String| !live_layers.contains(name) && is_old(&self.layers.join(name));
+        let is_garbage = |name: &String| !live_layers.contains(name) && is_layer_due(&self.layers.join(name));
         let removed_layers = self.remove_layers(is_garbage, in_use);
 
         result?;
@@ -107,12 +126,12 @@ impl ImageStore {
         Ok(unpack::layer_ids(&config.diff_ids).flat_map(|ids| ids.names()).collect())
     }
 
-    fn remove_blob_if(&self, digest: &Digest, is_old: impl Fn(&Path) -> bool) -> Result<bool, StoreError> {
+    fn remove_blob_if(&self, digest: &Digest, is_due: impl Fn(&Digest) -> bool) -> Result<bool, StoreError> {
         // Freeing a large file takes long. While it is open, that is deferred until after the lock is released.
         let _open_file = self.read(digest);
         let _exclusive = self.blob_access.write();
 
-        if !is_old(&self.blob_path(digest)) {
+        if !is_due(digest) {
             return Ok(false);
         }
 

@@ -134,6 +134,11 @@ impl Runtime {
         blocking(move || inner.cgroups.disk_counters(&uid, &name)).await
     }
 
+    /// How many of a container's processes the kernel has killed for lack of memory. This reads no disk.
+    pub fn oom_kills(&self, uid: &PodUid, name: &ContainerName) -> u64 {
+        self.inner.cgroups.oom_file(uid, name).map_or(0, |file| crate::cgroup::oom_kills(&file))
+    }
+
     /// A container's current resource usage.
     pub async fn usage(&self, uid: &PodUid, name: &ContainerName) -> Usage {
         let inner = Arc::clone(&self.inner);

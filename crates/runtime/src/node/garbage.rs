@@ -23,6 +23,12 @@ impl Runtime {
         blocking(move || inner.images.collect_garbage(&live, || images_in_use(&inner), min_age, now)).await
     }
 
+    /// Keeps the `live` blobs, those that something is about to use, and the images that are in use.
+    pub async fn collect_removed_images(&self, live: BTreeSet<Digest>) -> Result<Collected, CollectError> {
+        let inner = Arc::clone(&self.inner);
+        blocking(move || inner.images.collect_removed_images(&live, || images_in_use(&inner))).await
+    }
+
     /// Removes the unpacked layers that are not in use, and returns their names.
     pub async fn remove_unused_layers(&self) -> Result<Vec<String>, CollectError> {
         let inner = Arc::clone(&self.inner);

@@ -141,7 +141,7 @@ fn earlier_image_outlasts_prunes_restarts_and_a_node(world: &World) {
     project.until_prints(VERSIONS, "web-1 helper-1");
 
     let untagged = "skein images -q -f dangling=true";
-    project.fails(&format!("skein rmi $({untagged})"), "goes with that revision");
+    project.fails(&format!("skein rmi $({untagged})"), "is kept for deployment joined-web");
 
     // The other node has not run this revision.
     let victim = project.node_of("web");

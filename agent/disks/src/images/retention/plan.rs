@@ -46,7 +46,7 @@ pub enum Action {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Cause {
     Rule,
-    /// It outlasted its tag only for a stack's revision.
+    /// It outlasted its tag only because something needed it.
     Released,
     Expired {
         seconds: u64,
@@ -67,7 +67,7 @@ impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Cause::Rule => write!(f, "it exceeds the limits of 'skein cluster image-retention'"),
-            Cause::Released => write!(f, "it has no tag, and the last revision that needed it is gone"),
+            Cause::Released => write!(f, "it has no tag, and nothing needs it any more"),
             Cause::Expired { seconds } => {
                 let time = duration::human(seconds.cast_signed());
                 write!(f, "nothing has used it for {time}, and its registry still serves it")

@@ -14,7 +14,6 @@ use images::registry::{CONFIG_DIRECTORY, Credential, Registry, RegistryError};
 use raft_store::View;
 
 use super::plan::Cause;
-use super::usage::manifest_digests;
 use crate::images::Images;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -122,7 +121,7 @@ async fn check_with_logins(
 
 /// A registry's clean-up may delete the manifests below an index and leave the index, so each is requested.
 async fn check(image: &Object, name: &Reference, credentials: &[Credential]) -> Result<(), Unconfirmed> {
-    let digests = manifest_digests(image);
+    let digests = control::revision_images::digests_of(image);
     if digests.is_empty() {
         return Err(Unconfirmed::InvalidRecord);
     }

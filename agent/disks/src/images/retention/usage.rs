@@ -1,14 +1,14 @@
-//! Finds the images that objects refer to.
-//!
-//! It searches objects of every kind, so that revisions and the pod templates of custom resources count too.
+//! Tracks which images are needed, and which were since the previous pass.
 
 use std::collections::BTreeSet;
 
-use agent_cluster::store::read_unversioned;
+use agent_cluster::store::list_shared;
+use agent_objects::objects::users::Graph;
+use api::Object;
 use api::reference::Reference;
-use api::typed::{Image, Pod};
-use api::{Object, keys};
-use raft_store::{Entry, Revision, View};
+use api::typed::Image;
+use control::revision_images::digests_of;
+use raft_store::{Revision, View};
 
 /// Ordered by how recent the use is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,40 +24,12 @@ pub enum Use {
 pub struct Names(pub BTreeSet<String>);
 
 impl Names {
-    fn in_entries<'a>(entries: impl Iterator<Item = &'a Entry>) -> Names {
-        let may_name_image = |entry: &&Entry| {
-            entry.key().starts_with(keys::OBJECTS.as_bytes())
-                && str::from_utf8(entry.value()).is_ok_and(|text| text.contains("\"image\""))
-        };
-
-        let mut names = BTreeSet::new();
-        for object in entries.filter(may_name_image).filter_map(read_unversioned) {
-            docker_compat::image::add_used(&object, &mut names);
-
-            // A pod keeps running its image after the tag has moved.
-            let status = Pod::of(&object).status();
-            let containers = status.init_container_statuses().chain(status.container_statuses());
-            names.extend(containers.map(|container| container.image_id().to_string()));
-        }
-
-        let digest_or_name = |name: &String| name.rsplit('@').next().unwrap_or(name).to_string();
-        Names(names.iter().map(digest_or_name).filter(|name| !name.is_empty()).collect())
-    }
-
     fn include(&self, image: &Object) -> bool {
         let name = Reference::parse(Image::of(image).spec().reference());
 
         name.is_ok_and(|name| self.0.contains(&name.to_string()))
-            || manifest_digests(image).iter().any(|digest| self.0.contains(*digest))
+            || digests_of(image).iter().any(|digest| self.0.contains(*digest))
     }
-}
-
-/// The digests of an image's index, and of its manifests for each architecture.
-pub fn manifest_digests(image: &Object) -> BTreeSet<&str> {
-    let spec = Image::of(image).spec();
-    let digests = spec.platforms().map(|platform| platform.digest()).chain([spec.digest(), spec.index()]);
-
-    digests.filter(|digest| !digest.is_empty()).collect()
 }
 
 #[derive(Debug)]
@@ -77,10 +49,14 @@ impl Usage {
     pub fn advance_to(&mut self, view: &View) {
         // The history shows a container that came and went between two passes.
         let changes = view.changes(self.revision).into_iter().flatten();
-        self.earlier = Names::in_entries(changes.filter_map(|change| change.before.as_ref()));
+        let records = list_shared(view, Image::KIND, None);
+        self.earlier = Names(
+            Graph::of_image_users(changes.filter_map(|change| change.before.as_ref()))
+                .needed_images(&records),
+        );
 
         if self.current.is_none() || view.revision() != self.revision {
-            self.current = Some(Names::in_entries(view.prefix(keys::OBJECTS.as_bytes(), None)));
+            self.current = Some(Names(Graph::of_images(view).needed_images(&records)));
         }
         self.revision = view.revision();
     }

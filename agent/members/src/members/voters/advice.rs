@@ -67,8 +67,8 @@ impl VoterSets<'_> {
             return Some(format!(
                 "{} of {} voters are reachable{during}, which is not a quorum: writes fail and fenced pods \
                  pause. Other running pods continue, but a rebooted node starts at most its DaemonSet pods and the \
-                 containers that cannot move. Start or reconnect the other voters; if they are permanently lost and \
-                 no other node shows a leader, run 'skein cluster recover' for instructions",
+                 containers that cannot move. Start or reconnect the other voters. If they are up, this node is cut off: \
+                 check its network and firewall. If they are permanently lost and no other node shows a leader, run 'skein cluster recover' for instructions",
                 self.alive_count(set),
                 set.len()
             ));

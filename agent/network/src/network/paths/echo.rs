@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
 use agent_cluster::clock;
-use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
+use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, getsockopt, socket, sockopt};
 
 const ECHO_REQUEST: u8 = 8;
 const ECHO_REPLY: u8 = 0;
+/// The headers of IP and of the request.
+const HEADER_BYTES: usize = 28;
 /// A raw socket receives all of the host's ICMP. At most this many packets are read.
 const MAX_PACKETS: usize = 4096;
 
@@ -21,14 +23,30 @@ pub struct Echo {
 impl Echo {
     /// Sends one request to each address. Does not block.
     pub fn send(addresses: impl Iterator<Item = Ipv4Addr>) -> Option<Echo> {
+        Echo::send_padded(addresses, |_| 0)
+    }
+
+    /// Like [`Echo::send`], with the largest packet that the route to each address allows.
+    pub fn send_large(addresses: impl Iterator<Item = Ipv4Addr>) -> Option<Echo> {
+        Echo::send_padded(addresses, |address| route_mtu(address).unwrap_or(0).saturating_sub(HEADER_BYTES))
+    }
+
+    fn send_padded(
+        addresses: impl Iterator<Item = Ipv4Addr>,
+        padding: fn(Ipv4Addr) -> usize,
+    ) -> Option<Echo> {
         let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
         let socket =
             UdpSocket::from(socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Icmp).ok()?);
         let id = (clock::random_u64() as u32).to_be_bytes();
 
         for address in addresses {
+            // Zeros do not change the checksum.
+            let mut packet = request(id).to_vec();
+            packet.resize(packet.len() + padding(address), 0);
+
             // A request that cannot be sent gets no reply.
-            let _ = socket.send_to(&request(id), (address, 0));
+            let _ = socket.send_to(&packet, (address, 0));
         }
 
         Some(Echo { socket, id })
@@ -42,9 +60,9 @@ impl Echo {
             let Ok((length, from)) = self.socket.recv_from(&mut packet) else { break };
             // The IP header's length, in units of four bytes, is in the low bits of its first byte.
             let ip_header_length = usize::from(packet[0] & 0x0f) * 4;
-            if let (Some([ECHO_REPLY, _, _, _, id @ ..]), IpAddr::V4(from)) =
+            if let (Some([ECHO_REPLY, _, _, _, rest @ ..]), IpAddr::V4(from)) =
                 (packet.get(ip_header_length..length), from.ip())
-                && id == self.id
+                && rest.starts_with(&self.id)
             {
                 addresses.insert(from);
             }
@@ -52,6 +70,14 @@ impl Echo {
 
         addresses
     }
+}
+
+fn route_mtu(address: Ipv4Addr) -> Option<usize> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    // This only chooses the route.
+    socket.connect((address, 9)).ok()?;
+
+    getsockopt(&socket, sockopt::IpMtu).ok()?.try_into().ok()
 }
 
 fn request(id: [u8; 4]) -> [u8; 8] {

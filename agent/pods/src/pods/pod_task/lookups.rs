@@ -10,6 +10,7 @@ use agent_cluster::{clock, hardware};
 use agent_cores::pods::fields;
 use agent_network::network::fixed;
 use agent_objects::objects::sealed::Cipher;
+use api::data_references::{self, DataKind};
 use api::errors::ApiError;
 use api::kinds::Kind;
 use api::stacks::history::mounted_files;
@@ -23,7 +24,6 @@ use tracing::warn;
 
 use super::PodTask;
 use crate::pods::dependencies::Obstacles;
-use crate::pods::references::{self, DataKind};
 use crate::pods::spec::{self, PodContext};
 use crate::pods::tokens::TokenReader;
 use crate::pods::{PodHost, dependencies, volumes};
@@ -86,7 +86,7 @@ impl Lookups {
         let cipher = self.cipher.borrow().clone();
         if view.version() >= features::SECRETS
             && (cipher.is_empty() || cipher.is_outdated(&view))
-            && (references::of_pod(pod).any(|reference| reference.kind == DataKind::Secret)
+            && (data_references::of_pod(pod).any(|reference| reference.kind == DataKind::Secret)
                 || !dependencies::pull_secrets(pod, &view).is_empty())
         {
             self.cipher.send_replace(self.host.objects.cipher(Secret::KIND).await?);
@@ -143,7 +143,7 @@ impl PodTask {
         }
 
         // The update in flight wakes this task when it ends.
-        let Ok(update_guard) = self.file_update_lock.clone().try_lock_owned() else { return };
+        let Ok(mut hashes) = self.file_hashes.clone().try_lock_owned() else { return };
 
         let mut updates = Vec::new();
         for container in
@@ -155,7 +155,7 @@ impl PodTask {
 
             let mut hasher = DefaultHasher::new();
             contents.hash(&mut hasher);
-            if self.file_hashes.insert(container.name.clone(), hasher.finish()) != Some(hasher.finish()) {
+            if hashes.insert(container.name.clone(), hasher.finish()) != Some(hasher.finish()) {
                 updates.extend(
                     contents.into_iter().map(|(volume, files)| (container.name.clone(), volume, files)),
                 );
@@ -173,13 +173,19 @@ impl PodTask {
 
         // The runtime delays an update while it starts another container, which a stalled volume can block.
         clock::spawn_in_span(async move {
+            let mut has_failed = false;
             for (container, volume, files) in updates {
                 if let Err(error) = runtime.replace_files(&uid, &container, &volume, files, group).await {
-                    warn!(pod = %pod_name, %error, "cannot update the files of a volume");
+                    warn!(pod = %pod_name, %error, "cannot update the files of a volume; retrying");
+                    hashes.remove(&container);
+                    has_failed = true;
                 }
             }
 
-            drop(update_guard);
+            if has_failed {
+                tokio::time::sleep(super::MAX_RETRY_DELAY).await;
+            }
+            drop(hashes);
             wake.notify_one();
         });
     }

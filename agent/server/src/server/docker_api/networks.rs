@@ -1,7 +1,6 @@
 //! Docker's routes for networks.
 
 use agent_cluster::store::get_shared;
-use agent_objects::objects::references;
 use api::Object;
 use api::containers::{lifecycle, names, sandbox};
 use api::errors::ApiError;
@@ -37,7 +36,7 @@ pub(super) fn warnings(view: &View, pod: &Object) -> Vec<String> {
         let network = get_shared(view, Network::KIND, "", name)?;
         Some(format!("network {name}: {}", network.annotation(network::WARNINGS_ANNOTATION)?))
     };
-    references::networks(Pod::KIND, pod).iter().filter_map(warning).collect()
+    api::needs::networks(Pod::KIND, pod).iter().filter_map(warning).collect()
 }
 
 pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Request<Incoming>) -> Outcome {

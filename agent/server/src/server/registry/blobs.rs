@@ -117,7 +117,7 @@ impl RegistryRequest<'_> {
         };
         let Some(size) = size else { return false };
 
-        let is_held = images.is_blob_available(digest).await;
+        let is_held = images.reserve_blob(digest, size).await;
         if is_held {
             images.catalog.uploads.link_blob(repository, *digest, size, clock::millis());
         }
@@ -154,7 +154,7 @@ impl RegistryRequest<'_> {
 
         let length = if size == 0 { 0 } else { last - first + 1 };
         let mut response = if verb == Verb::Head {
-            if !images.is_blob_available(digest).await {
+            if !images.reserve_blob(digest, size).await {
                 return Err(not_found());
             }
             empty_response(StatusCode::OK)

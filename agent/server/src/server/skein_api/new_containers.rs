@@ -14,8 +14,9 @@ use agent_disks::volumes::jobs::Resolve;
 use agent_disks::volumes::run_query_job;
 use agent_objects::access::{Attributes, Caller};
 use agent_objects::objects::guards::list_shared;
+use agent_objects::objects::unused_claims::Deletion;
 use agent_objects::objects::{
-    Freshness, Target, WriteOptions, Written, container_claims, holds, references, state_conflict,
+    Freshness, Target, WriteOptions, Written, container_claims, holds, state_conflict,
 };
 use api::containers::{self, ATTACHED, NAME, lifecycle, names};
 use api::errors::ApiError;
@@ -307,7 +308,7 @@ impl ContainerApi<'_> {
             }
         }
 
-        for name in references::networks(Pod::KIND, &translation.pod) {
+        for name in api::needs::networks(Pod::KIND, &translation.pod) {
             if get_shared(old_view, Network::KIND, "", &name).is_some()
                 && get_shared(new_view, Network::KIND, "", &name).is_none()
             {
@@ -326,7 +327,7 @@ impl ContainerApi<'_> {
             let target = Target { kind: PersistentVolumeClaim::KIND, namespace: self.namespace, name };
             if let Ok(claim) = objects.get(target, Freshness::Linearizable).await {
                 // The first error matters more than a failed cleanup.
-                let _ = objects.delete_unused_claim(&claim, None).await;
+                let _ = objects.delete_unused_claim(&claim, Deletion::InBulk { leaving_pod_uid: None }).await;
             }
         }
     }

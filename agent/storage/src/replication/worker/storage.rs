@@ -137,7 +137,18 @@ impl Storage<'_> {
         }
 
         let stored = snapshot.stored()?;
-        let record = Record { repair: self.last_repair.clone(), ..stored.record.clone() };
+        let mut record = Record { repair: self.last_repair.clone(), ..stored.record.clone() };
+
+        // The next inspection reports any damage that is left.
+        let outcome = self.last_repair.as_ref().and_then(|repair| repair.outcome.as_ref());
+        if !matches!(outcome, Some(RepairOutcome::Failed(_)))
+            && record.primary.damage == Some(Damage::FileSystem)
+        {
+            record.primary.damage = None;
+            record.primary.storage_problem = None;
+            self.retries.settle();
+        }
+
         Ok(self.worker.commit(stored, &record).await)
     }
 

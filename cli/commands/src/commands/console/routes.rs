@@ -45,6 +45,7 @@ const ROUTES: &[(&str, &str, Transport)] = &[
     ("GET", "/skein/v1/problems|backup-sets/*", Transport::Request),
     ("GET", "/skein/v1/diagnosis/*/NAME", Transport::Request),
     ("GET", "/skein/v1/diagnosis/*/*/NAME", Transport::Request),
+    ("GET", "/skein/v1/needs/*/*/NAME", Transport::Request),
     ("GET|POST", "/skein/v1/backup-sets", Transport::Request),
     ("GET", "/skein/v1/nodes/*/usage|recent-usage", Transport::Request),
     ("GET", "/skein/v1/containers/*/*/usage|recent-usage", Transport::Request),

@@ -9,7 +9,6 @@ mod prune;
 mod save;
 mod transfer;
 
-use api::containers::CONTAINER;
 use api::reference::Reference;
 use api::skein_v1::{Endpoint, RemovedImage};
 use clap::Args;
@@ -17,8 +16,9 @@ use hyper::Method;
 use serde_json::Value;
 
 use crate::client::{Client, ClientError, escape};
+use crate::commands::CommandError;
 use crate::commands::kubernetes::resources;
-use crate::commands::{CommandError, if_allowed};
+use crate::commands::needs::{self, Needed};
 use crate::output;
 pub use docker_compat::image::short_name;
 use docker_compat::image::{familiar_name, familiar_parts};
@@ -43,7 +43,8 @@ pub struct Rmi {
     /// Image names or IDs.
     #[arg(required = true)]
     names: Vec<String>,
-    /// Remove a tag even if a container uses the image; for an image ID, remove all of its tags.
+    /// Remove a tag even if a container uses the image, and its data even if a workload needs it; for an image ID, remove
+    /// all of its tags.
     #[arg(short, long)]
     force: bool,
 }
@@ -139,18 +140,9 @@ impl Rmi {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         self.check_permission(client).await?;
 
-        // The pods only serve a warning.
-        let pods = if_allowed(client.get(&resources::kind("pods")?.path(None)).await)?.unwrap_or_default();
-        self.remove_each(client, |name, removed| {
+        self.remove_each(client, |_, removed| {
             for reference in &removed.untagged {
                 println!("Untagged: {}", familiar_name(reference));
-                let users = pods_using(&pods, reference);
-                if !users.is_empty() {
-                    output::warn(&format!(
-                        "{} use {name}: they keep running, but the image must be built, pulled or loaded again before they can be recreated",
-                        users.join(", ")
-                    ));
-                }
             }
 
             if let Some(digest) = &removed.deleted {
@@ -183,6 +175,15 @@ impl Rmi {
         client: &Client,
         print: impl Fn(&str, &RemovedImage),
     ) -> Result<(), CommandError> {
+        let mut needed = Needed::default();
+        for name in &self.names {
+            let mut users = needs::users_of_image(client, name).await?;
+            // A container is pinned to its image, and the cluster refuses to remove that.
+            users.retain(|user| !user.title.starts_with("container "));
+            needed.add(&format!("image {name}"), &users);
+        }
+        needed.confirm(self.force)?;
+
         let mut last_failure = None;
         for name in &self.names {
             let path =
@@ -201,22 +202,8 @@ impl Rmi {
     }
 }
 
-/// The pods that reference an image by any form of its name, and resolve that name at their next start.
-fn pods_using(pods: &Value, name: &str) -> Vec<String> {
-    let references_image = |pod: &&Value| {
-        let mut images = api::pod_spec::images(api::typed::Pod::new(pod).spec());
-        images.any(|image| Reference::parse(image).is_ok_and(|image| image.to_string() == name))
-    };
-
-    let pods = pods["items"].as_array().into_iter().flatten().filter(references_image);
-    let pods = pods.filter(|pod| pod["metadata"]["annotations"][CONTAINER] != "true");
-    pods.map(|pod| format!("{}/{}", text(pod, "/metadata/namespace"), text(pod, "/metadata/name"))).collect()
-}
-
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -229,12 +216,5 @@ mod tests {
         ] {
             assert_eq!(familiar_parts(reference), (repository.into(), tag.into()));
         }
-    }
-
-    #[test]
-    fn users_of_an_image_are_found_by_any_form_of_its_name() {
-        let pod = |name: &str, image: &str| json!({"metadata": {"namespace": "n", "name": name}, "spec": {"containers": [{"image": image}]}});
-        let pods = json!({"items": [pod("a", "nginx"), pod("b", "docker.io/library/nginx:latest"), pod("c", "nginx:1")]});
-        assert_eq!(pods_using(&pods, "docker.io/library/nginx:latest"), ["n/a", "n/b"]);
     }
 }

@@ -9,6 +9,7 @@ pub mod replicated;
 mod resize;
 mod verify;
 
+use api::needs::Strength;
 use api::skein_v1::Endpoint;
 use api::skein_v1::pruning::PrunedVolumes;
 use api::{Object, containers};
@@ -22,6 +23,7 @@ use super::operations::{call_endpoint, filter_query, report_pruned};
 use crate::client::Client;
 use crate::commands::CommandError;
 use crate::commands::listing::{ListOutput, print_json};
+use crate::commands::needs::{self, Needed};
 use crate::output;
 
 const DEFAULT_TABLE_FORMAT: &str = r"table {{.Driver}}\t{{.Name}}\t{{.Node}}\t{{.Used}}";
@@ -100,7 +102,7 @@ pub enum Volume {
         /// Volume names.
         #[arg(required = true)]
         names: Vec<String>,
-        /// Do not fail if a volume does not exist.
+        /// Do not fail if a volume does not exist, and do not ask if a former replica has its data there.
         #[arg(short, long)]
         force: bool,
         /// Namespace to use.
@@ -144,6 +146,22 @@ async fn remove(client: &Client, namespace: &str, name: &str) -> Result<Value, C
     request(client, |namespace, claim| Endpoint::RemoveVolume(namespace, claim), namespace, name).await
 }
 
+/// The volumes that the cluster may remove although something needs them. It refuses those that a pod needs next.
+async fn find_needed(client: &Client, namespace: &str, volumes: &[String]) -> Result<Needed, CommandError> {
+    let mut needed = Needed::default();
+    for volume in volumes {
+        let Ok(claim) = names::of_object(volume) else { continue };
+        let users =
+            needs::users_of(client, api::typed::PersistentVolumeClaim::KIND, namespace, &claim).await?;
+
+        if users.iter().all(|user| user.strength < Strength::Restart) {
+            needed.add(&format!("volume {volume}"), &users);
+        }
+    }
+
+    Ok(needed)
+}
+
 /// Fetches a volume, in Docker's format.
 pub async fn inspect_volume(client: &Client, namespace: &str, name: &str) -> Result<Value, CommandError> {
     request(client, |namespace, claim| Endpoint::InspectVolume(namespace, claim), namespace, name).await
@@ -175,6 +193,9 @@ pub async fn prune(
         call_endpoint(client, Endpoint::PruneVolumes(namespace), &query, None).await?;
 
     report_pruned(pruned.volumes, Some("Deleted Volumes:"), |name| println!("{name}"))?;
+    for kept in &pruned.kept_needed {
+        eprintln!("Volume {} was kept for {}", kept.name, kept.users);
+    }
     if pruned.kept_named > 0 {
         eprintln!("Unused named volumes were kept: remove them with 'skein volume prune --all'");
     }
@@ -279,6 +300,8 @@ impl Volume {
             Volume::Verify(command) => command.run(client).await?,
             Volume::Promote(command) => command.run(client).await?,
             Volume::Rm { names, force, namespace } => {
+                find_needed(client, &namespace, &names).await?.confirm(force)?;
+
                 let mut failures = Vec::new();
                 for name in names {
                     match remove(client, &namespace, &name).await {

@@ -137,7 +137,9 @@ impl Apply {
         }
 
         let objects = self.pruning.objects(&self.files, &self.more, "apply", &self.scope)?;
-        let Some(set) = self.pruning.open(client, &self.scope, self.is_dry_run()).await? else {
+        let Some(set) =
+            self.pruning.open(client, (&self.files, &self.more), &self.scope, self.is_dry_run()).await?
+        else {
             return self.apply_all(client, objects, None).await;
         };
 

@@ -12,11 +12,15 @@ use serde_json::json;
 use super::files::{self, Files, Resolver};
 use super::{lookup, resources};
 use crate::client::{Client, ClientError, escape};
+use crate::commands::needs::{self, Needed};
 use crate::commands::{CommandError, Scope, durations};
 use crate::output;
 
 #[derive(Debug, Args)]
 pub struct Delete {
+    /// Do not ask before deleting something that a workload needs.
+    #[arg(short, long)]
+    yes: bool,
     /// The resources: KIND NAME..., KIND/NAME... or NAME...; omit with -f.
     #[arg(value_name = "RESOURCE")]
     words: Vec<String>,
@@ -102,6 +106,8 @@ impl Delete {
                 "nothing to delete: specify KIND NAME, KIND/NAME or -f FILE".into(),
             ));
         }
+
+        find_needed(client, &targets).await?.confirm(self.yes)?;
 
         let mut deleted_objects = Vec::new();
         for target in &targets {
@@ -204,6 +210,31 @@ impl Delete {
 
         Ok(())
     }
+}
+
+/// A user that the same command deletes does not count.
+async fn find_needed(client: &Client, targets: &[Target]) -> Result<Needed, ClientError> {
+    let mut found = Vec::new();
+    for target in targets.iter().filter(|target| !is_in_deleted_namespace(target, targets)) {
+        let users = needs::users_of(client, target.kind, &target.namespace, &target.name).await?;
+        if !users.is_empty() {
+            found.push((target, users));
+        }
+    }
+
+    let mut deleted_uids = Vec::new();
+    for target in targets.iter().filter(|_| !found.is_empty()) {
+        deleted_uids
+            .extend(uid(client, &resources::path(target.kind, &target.namespace, &target.name)).await);
+    }
+
+    let mut needed = Needed::default();
+    for (target, mut users) in found {
+        users.retain(|user| !deleted_uids.contains(&user.uid));
+        needed.add(&resources::title(target.kind, &target.name), &users);
+    }
+
+    Ok(needed)
 }
 
 /// Whether the object's namespace is also being deleted.

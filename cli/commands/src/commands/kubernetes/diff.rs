@@ -69,7 +69,7 @@ impl Diff {
         }
 
         let objects = self.pruning.objects(&self.files, &self.more, "diff", &self.scope)?;
-        let mut set = self.pruning.open(client, &self.scope, true).await?;
+        let mut set = self.pruning.open(client, (&self.files, &self.more), &self.scope, true).await?;
 
         let mut applier = Applier::dry_run().with_ownership(self.ownership);
         let mut exit_code = 0;

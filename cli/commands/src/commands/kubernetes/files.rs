@@ -120,6 +120,35 @@ impl Files {
         Ok(Contents { objects, empty_files })
     }
 
+    /// Describes a place below the directories where manifests may be missing. Git leaves an empty directory only for a
+    /// submodule that is not checked out.
+    pub fn find_gap(&self, more: &[PathBuf]) -> Option<String> {
+        let mut directories: Vec<PathBuf> =
+            self.named.iter().chain(more).filter(|_| self.recursive).cloned().collect();
+
+        while let Some(directory) = directories.pop() {
+            let Ok(entries) = std::fs::read_dir(&directory) else { continue };
+            let entries: Vec<_> = entries.flatten().collect();
+            if entries.is_empty() {
+                return Some(format!("the directory {} is empty", directory.display()));
+            }
+
+            // `.git` has empty directories.
+            for entry in
+                entries.iter().filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."))
+            {
+                let path = entry.path();
+                if path.is_dir() {
+                    directories.push(path);
+                } else if !path.exists() {
+                    return Some(format!("the link {} leads nowhere", path.display()));
+                }
+            }
+        }
+
+        None
+    }
+
     /// Reads the files at a path, with their names.
     fn read(&self, path: &Path) -> Result<Vec<(String, Vec<u8>)>, CommandError> {
         let file_error = |path: &Path| {

@@ -3,6 +3,7 @@
 //! This module makes the requests; the submodules compute rollout progress and revision history.
 
 pub(crate) mod progress;
+mod prune;
 mod versions;
 
 use std::collections::BTreeSet;
@@ -129,6 +130,8 @@ pub enum Rollout {
     Resume(Target),
     /// Replace all pods of a workload, following its update strategy.
     Restart(Target),
+    /// Remove the earlier revisions of all workloads, which keep their images in the cluster.
+    Prune(prune::Prune),
 }
 
 /// The current state of one workload.
@@ -425,12 +428,15 @@ async fn print_history_as_json(
 
 impl Rollout {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let (Rollout::Status { target, .. }
-        | Rollout::History { target, .. }
-        | Rollout::Undo { target, .. }
-        | Rollout::Pause(target)
-        | Rollout::Resume(target)
-        | Rollout::Restart(target)) = &self;
+        let target = match &self {
+            Rollout::Prune(prune) => return prune.run(client).await,
+            Rollout::Status { target, .. }
+            | Rollout::History { target, .. }
+            | Rollout::Undo { target, .. }
+            | Rollout::Pause(target)
+            | Rollout::Resume(target)
+            | Rollout::Restart(target) => target,
+        };
 
         let workloads = target.find(client).await?;
         if let Rollout::History { revision, output, .. } = &self
@@ -461,6 +467,7 @@ impl Rollout {
                 Rollout::Pause(_) => workload.pause(client, true).await?,
                 Rollout::Resume(_) => workload.pause(client, false).await?,
                 Rollout::Restart(_) => workload.restart(client).await?,
+                Rollout::Prune(_) => {}
             }
         }
 

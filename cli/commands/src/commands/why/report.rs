@@ -26,6 +26,7 @@ pub fn full(diagnosis: &Diagnosis) -> String {
         paragraphs.push(backends(&diagnosis.backends));
     }
     paragraphs.extend(causes(diagnosis));
+    paragraphs.extend(diagnosis.notes.iter().map(|note| line("Note:", note)));
 
     paragraphs.join("\n")
 }
@@ -35,10 +36,11 @@ pub fn causes(diagnosis: &Diagnosis) -> Vec<String> {
     diagnosis.causes.iter().map(|entry| cause(entry, &diagnosis.object.namespace)).collect()
 }
 
+fn line(label: &str, text: &str) -> String {
+    format!("{}{}\n", output::padded(label, LABEL_WIDTH), output::one_line(text))
+}
+
 fn cause(cause: &RootCause, namespace: &str) -> String {
-    let line = |label: &str, text: &str| {
-        format!("{}{}\n", output::padded(label, LABEL_WIDTH), output::one_line(text))
-    };
     let count = if cause.count > 1 { format!(" ({} pods)", cause.count) } else { String::new() };
 
     let mut text = line("Cause:", &format!("{}{count}", cause.message));

@@ -154,6 +154,9 @@ pub fn print_status(status: &BackupStatus) {
     if let Some(time) = status.health.last_success {
         println!("Succeeded:  {time:.0}");
     }
+    if status.health.is_repository_missing {
+        print_lines("Problem:", &status.health.notes);
+    }
     if status.health.overdue {
         println!("Problem:    a backup is overdue");
     }

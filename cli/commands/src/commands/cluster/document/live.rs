@@ -62,6 +62,10 @@ impl Live {
         let wanted = desired.settings.write();
         for (key, endpoint, convert) in SOURCES.into_iter().filter(|(key, ..)| !wanted[*key].is_null()) {
             let body = client.get(&endpoint.path()).await.map_err(|error| explain(key, error))?;
+            if endpoint == Endpoint::BackupStatus {
+                warn_of_missing_repository(decode(body.clone())?);
+            }
+
             value["settings"][key] = convert(body)?;
         }
 
@@ -80,6 +84,13 @@ impl Live {
         }
 
         Ok(())
+    }
+}
+
+/// An apply never creates it again, because its disk may only be unmounted.
+fn warn_of_missing_repository(BackupStatus { health, .. }: BackupStatus) {
+    if health.is_repository_missing {
+        output::warn(&format!("backups fail: {}", health.notes.join("; ")));
     }
 }
 

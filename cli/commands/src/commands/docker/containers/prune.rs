@@ -9,7 +9,7 @@ use docker_compat::filters::{Filters, PRUNE_FIELDS};
 use crate::client::Client;
 use crate::commands::CommandError;
 use crate::commands::docker::operations::{call_endpoint, filter_query, report_pruned};
-use crate::commands::docker::{images, volume};
+use crate::commands::docker::{disk_usage, images, volume};
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -27,6 +27,8 @@ pub struct Prune {
 
 #[derive(Debug, Subcommand)]
 pub enum System {
+    /// Show what holds the space of images, and what is kept for whom.
+    Df(disk_usage::Df),
     /// Remove stopped containers and unused dangling images.
     Prune {
         /// Remove all images that no pod or workload uses, not only dangling ones.
@@ -60,7 +62,11 @@ impl Prune {
 
 impl System {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let System::Prune { all, volumes, force, namespace } = self;
+        let (all, volumes, force, namespace) = match self {
+            System::Df(df) => return df.run(client).await,
+            System::Prune { all, volumes, force, namespace } => (all, volumes, force, namespace),
+        };
+
         let warning = format!(
             "This will remove, on all nodes:\n  - all stopped containers\n  - unused images{}{}",
             if all { "" } else { " without a tag" },

@@ -13,7 +13,9 @@ use std::sync::Arc;
 
 use api::kinds::{self, Kind};
 use api::names::{self, NameForm};
-use api::typed::Namespace;
+use api::needs::Strength;
+use api::skein_v1::{Dependent, describe_dependents};
+use api::typed::{ConfigMap, Namespace, Secret};
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
@@ -23,11 +25,11 @@ use crate::client::{Client, ClientError, escape};
 use crate::commands::kubernetes::discovery::Discovered;
 use crate::commands::kubernetes::files::{Files, Object, ParsedObject};
 use crate::commands::kubernetes::resources;
-use crate::commands::{CommandError, Scope};
+use crate::commands::{CommandError, Scope, needs};
 use crate::output;
 use lock::Lock;
 use parent::{Inventory, Parent};
-use plan::{Live, Plan, Rules};
+use plan::{Kept, Live, Plan, Rules};
 
 const MEMBER_LABEL: &str = "applyset.kubernetes.io/part-of";
 /// How often a write is tried while controllers keep changing the object's status.
@@ -76,6 +78,7 @@ impl Pruning {
     pub async fn open<'a>(
         &self,
         client: &'a Client,
+        (files, more): (&Files, &[std::path::PathBuf]),
         scope: &Scope,
         is_dry_run: bool,
     ) -> Result<Option<ApplySet<'a>>, CommandError> {
@@ -83,10 +86,13 @@ impl Pruning {
         let parent = Parent::open(client, reference, &scope.namespace, is_dry_run).await?;
         let lock = Arc::new(Lock::new(client, &parent.live));
 
+        let gap = files.find_gap(more);
+
         Ok(Some(ApplySet {
             client,
             parent,
             lock,
+            gap,
             applied: Vec::new(),
             prunes_data: self.prune_data,
             is_dry_run,
@@ -99,6 +105,8 @@ pub struct ApplySet<'a> {
     client: &'a Client,
     parent: Parent,
     lock: Arc<Lock>,
+    /// Why manifests may be missing. Nothing is pruned then.
+    gap: Option<String>,
     applied: Vec<Live>,
     prunes_data: bool,
     is_dry_run: bool,
@@ -170,6 +178,11 @@ impl ApplySet<'_> {
 
     /// Decides what to prune, and warns about what stays. Call it only if every object was applied.
     pub async fn plan(&self) -> Result<Plan, CommandError> {
+        if let Some(gap) = &self.gap {
+            output::warn(&format!("nothing is pruned, because {gap}: check out its manifests, or remove it"));
+            return Ok(Plan::default());
+        }
+
         let plan = self.read_and_plan().await;
         let plan = plan.map_err(|error| CommandError::Failed(format!("nothing was pruned: {error}")))?;
 
@@ -207,12 +220,45 @@ impl ApplySet<'_> {
         let unserved_kinds =
             other_kinds.filter(|name| find_kind(&discovered, name).is_none()).cloned().collect();
 
-        Ok(Plan { unserved_kinds, ..rules.plan(obsolete, &related) })
+        let mut plan = Plan { unserved_kinds, ..rules.plan(obsolete, &related) };
+        self.keep_needed(&mut plan).await?;
+        Ok(plan)
+    }
+
+    /// Keeps the ConfigMaps and Secrets that a remaining workload needs, or would after its next rollback.
+    async fn keep_needed(&self, plan: &mut Plan) -> Result<(), CommandError> {
+        let pruned_uids: Vec<String> = plan.pruned.iter().map(|live| live.object.uid().into()).collect();
+        let counts = |user: &Dependent| {
+            !pruned_uids.contains(&user.uid)
+                && (user.strength > Strength::Rollback || user.is_rollback_target)
+        };
+
+        for live in std::mem::take(&mut plan.pruned) {
+            let mut users = Vec::new();
+            if [ConfigMap::KIND, Secret::KIND].contains(&live.kind) {
+                users = needs::users_of(self.client, live.kind, live.object.namespace(), live.object.name())
+                    .await?;
+            }
+            users.retain(counts);
+
+            if users.is_empty() {
+                plan.pruned.push(live);
+            } else {
+                plan.kept.push((live, Kept::InUse(describe_dependents(&users))));
+            }
+        }
+
+        Ok(())
     }
 
     /// Plans and deletes, without waiting for finalizers. A dry run sends no deletion.
     pub async fn prune(mut self) -> Result<(), CommandError> {
         let plan = self.plan().await?;
+        // The inventory must still cover the members that were not applied.
+        if self.gap.is_some() {
+            return Ok(());
+        }
+
         let mut all_pruned = true;
         for live in &plan.pruned {
             if self.is_dry_run {

@@ -10,7 +10,7 @@ use crate::client::ClientError;
 use crate::commands::docker::stack::{DeployedStack, FILE_KINDS, WORKLOAD_KINDS, kind_of};
 use crate::commands::kubernetes::apply::Applied;
 use crate::commands::kubernetes::resources;
-use crate::commands::{CommandError, if_allowed};
+use crate::commands::{CommandError, if_allowed, needs};
 
 /// Stands for the version that a changed file will get.
 const NEW_VERSION: u64 = u64::MAX;
@@ -26,6 +26,7 @@ impl DeployedStack<'_> {
 
         let removals = Removals::of(stack, &owned);
         let mut plan = Plan { removals, stored: [&owned, existing].concat(), ..Plan::default() };
+        self.keep_needed(&mut plan).await?;
 
         for object in &stack.shared {
             if find(existing, object.kind(), object.name()).is_some() {
@@ -57,6 +58,34 @@ impl DeployedStack<'_> {
         }
 
         Ok(plan)
+    }
+
+    /// Keeps the networks that a remaining service's revision needs, and the files that an object outside the stack needs.
+    /// The stack's own revisions get copies of their files.
+    async fn keep_needed(self, plan: &mut Plan) -> Result<(), CommandError> {
+        let Plan { removals: Removals { first, last, networks, .. }, stored, warnings, .. } = plan;
+        let own_objects: Vec<&Object> =
+            stored.iter().filter(|object| object.label(STACK) == Some(self.name)).collect();
+
+        for (objects, ignored) in [(last, own_objects), (networks, first.iter().collect())] {
+            for object in std::mem::take(objects) {
+                let kind = kind_of(&object)?;
+                let mut users = needs::users_of(self.client, kind, self.namespace, object.name()).await?;
+                users.retain(|user| ignored.iter().all(|other| other.uid() != user.uid));
+
+                if users.is_empty() {
+                    objects.push(object);
+                } else {
+                    warnings.push(format!(
+                        "{} is kept for {}: a later deploy deletes it once nothing needs it",
+                        resources::title(kind, object.name()),
+                        Vec::from_iter(users.iter().map(|user| user.title.as_str())).join(", ")
+                    ));
+                }
+            }
+        }
+
+        Ok(())
     }
 
     /// Adds an object to the plan. Returns the result of its dry run, if there is one.

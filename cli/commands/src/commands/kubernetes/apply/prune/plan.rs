@@ -132,6 +132,8 @@ pub enum Kept {
     OwnsData(String),
     #[error("its retention policy would delete its claims; add --prune-data to delete them")]
     DeletesClaims,
+    #[error("it is needed by {0}; a later run prunes it")]
+    InUse(String),
 }
 
 #[derive(Debug, Default)]

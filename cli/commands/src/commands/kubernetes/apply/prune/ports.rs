@@ -49,6 +49,8 @@ impl ApplySet<'_> {
             return Ok(true);
         }
 
+        let may_prune = may_prune && self.gap.is_none();
+
         // No Service is deleted for one that is invalid in another way.
         let mut trials = Vec::new();
         for (service, _) in blocked.iter().filter(|_| may_prune) {

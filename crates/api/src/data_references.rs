@@ -1,9 +1,10 @@
 //! Finds the ConfigMaps and Secrets that a pod refers to.
 
-use agent_cores::pods::fields::{all_containers, non_empty};
-use api::Object;
-use api::typed::{
-    EnvFromSource, EnvVarSource, KeyToPath, List, Pod, SecretVolumeSource, Volume, VolumeProjection,
+use crate::Object;
+use crate::pod_security::all_containers;
+use crate::typed::{
+    EnvFromSource, EnvVarSource, KeyToPath, List, PodTemplateSpec, SecretVolumeSource, Volume,
+    VolumeProjection,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,8 +37,13 @@ pub struct Reference<'a> {
 
 /// The references of all volumes and variables, without image pull secrets.
 pub fn of_pod(pod: &Object) -> impl Iterator<Item = Reference<'_>> {
+    of_template(PodTemplateSpec::of(pod))
+}
+
+/// Like [`of_pod`].
+pub fn of_template(pod: PodTemplateSpec<'_>) -> impl Iterator<Item = Reference<'_>> {
     let volume_references =
-        Pod::of(pod).spec().volumes().flat_map(sources).filter_map(of_files).map(|(reference, _)| reference);
+        pod.spec().volumes().flat_map(sources).filter_map(of_files).map(|(reference, _)| reference);
     volume_references.chain(all_containers(pod).flat_map(|container| {
         let variable_references =
             container.env().filter_map(|variable| Some(of_variable(variable.value_from())?.0));
@@ -86,6 +92,7 @@ pub fn of_files(source: VolumeProjection<'_>) -> Option<(Reference<'_>, List<'_,
     }
 
     // A volume has `secretName` where a projection has `name`.
-    let name = non_empty(SecretVolumeSource::new(secret.json()).secret_name()).unwrap_or(secret.name());
+    let name = Some(SecretVolumeSource::new(secret.json()).secret_name()).filter(|name| !name.is_empty());
+    let name = name.unwrap_or(secret.name());
     secret.exists().then(|| (DataKind::Secret.reference(name, secret.optional()), secret.items()))
 }

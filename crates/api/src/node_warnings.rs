@@ -1,0 +1,15 @@
+//! The conditions with which a node warns of a fault that has no effect yet, or only on some traffic.
+
+/// Less than twice the reserve of its disk is free.
+pub const DISK_FILLING: &str = "DiskFilling";
+/// Backups are configured, and it has no usable restic.
+pub const RESTIC_MISSING: &str = "ResticMissing";
+/// It should have the directory of the backups.
+pub const BACKUP_REPOSITORY_MISSING: &str = "BackupRepositoryMissing";
+/// It could not load the rules that keep connections open when a load balancer address moves.
+pub const HANDOVER_FAILED: &str = "HandoverFailed";
+/// Only small packets reach the pods of some nodes.
+pub const LARGE_PACKETS_DROPPED: &str = "LargePacketsDropped";
+
+pub const ALL: [&str; 5] =
+    [DISK_FILLING, RESTIC_MISSING, BACKUP_REPOSITORY_MISSING, HANDOVER_FAILED, LARGE_PACKETS_DROPPED];

@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo check test test-cgroup2 test-costs stress lint rustdoc fmt docs bench bench-store perf release package box sim sim-cluster sim-long sim-planted sim-speed chaos chaos-store clustered fuzz fuzz-guided leaks soak vm vm-replicated clients parity parity-docker console-test
+.PHONY: help demo check test test-cgroup2 test-costs stress lint rustdoc fmt docs bench bench-store perf release package box sim sim-cluster sim-long sim-planted sim-speed chaos chaos-store random-user clustered fuzz fuzz-guided leaks soak vm vm-replicated clients parity parity-docker console-test
 
 # Handed to demo, chaos, bench, soak, check, test and stress: make demo ARGS=--once, make test ARGS='-E "package(api)"'
 ARGS ?=
@@ -19,7 +19,7 @@ FROM ?= 1000
 SECONDS_EACH ?= 60
 # Handed to sim-long and soak: real ones.
 HOURS ?=
-# Handed to chaos, which also takes SEED. NODES is also handed to sim-cluster.
+# Handed to chaos and random-user, which also take SEED. NODES is for chaos and sim-cluster.
 MINUTES ?= 5
 NODES ?=
 # Handed to chaos-store, fuzz and fuzz-guided.
@@ -34,7 +34,7 @@ export ARCH
 # Handed to leaks.
 PODS ?= 200
 # The build that bench and bench-store measure: dist is what `make release` ships, perf what `make perf` builds. chaos,
-# chaos-store and soak default to perf.
+# chaos-store, random-user and soak default to perf.
 PROFILE ?= dist
 
 ENV := . scripts/env.sh
@@ -174,7 +174,7 @@ sim-planted: ## Check that the Raft simulator finds its planted bugs
 	@scripts/setup.sh
 	@scripts/cargo-test.sh --workspace --features raft-store/planted-bugs --test sim -- --nocapture --test-threads=2 planted
 
-chaos chaos-store soak: PROFILE := perf
+chaos chaos-store random-user soak: PROFILE := perf
 #: Needs root. MINUTES=5 NODES=3 SEED=NUMBER ARGS='-f SCENARIO'
 #: PROFILE=dist tests the release binary.
 chaos: ## Check a cluster under random faults and maintenance
@@ -185,6 +185,12 @@ chaos: ## Check a cluster under random faults and maintenance
 chaos-store: ## Check the store's consistency under random faults
 	@$(SETUP_CLUSTER) demo
 	$(CHAOS) chaos-store --seconds $(SECONDS) --hosts $(HOSTS) $(if $(VOTERS),--voters $(VOTERS)) $(if $(SEED),--seed $(SEED))
+
+#: Needs root. MINUTES=5 SEED=NUMBER ARGS=--faults
+#: PROFILE=dist tests the release binary.
+random-user: ## Type random commands, and check that nothing is lost
+	@$(SETUP_CLUSTER) random-user
+	$(CHAOS) random-user --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 #: Needs root and Debian 12. ARGS: etcd redis-sentinel patroni
 clustered: ## Run Patroni, Redis Sentinel and etcd through faults

@@ -85,6 +85,8 @@ test_stage deploys 8 setup-programs "shipped cluster-tests peer-versions" \
     "Deploys and rollbacks keep their images and one writer, with Compose and PostgreSQL" 'test(/^deploys::/)'
 test_stage deletions 12 setup-programs "shipped cluster-tests peer-versions" \
     "Deletions keep what is needed, latent faults are listed, and 100 versions fit on small disks" 'test(/^deletions::/)'
+test_stage random-user-checks 4 setup-programs "shipped cluster-tests peer-versions" \
+    "The random user's checks fail when they are sabotaged, and its earlier findings stay fixed" 'test(/^random_user::slow::/)'
 # Keep this below the others of its kind.
 stage waits 15 "binaries test-programs" "shipped cluster-tests" "All other slow tests, such as key rotation under faults and 257 nodes" \
     "make test ARGS=\"--ignore-default-filter -E '$unselected_tests and not test(/^upgrade::from_/)'\""
@@ -102,6 +104,9 @@ stage chaos-cluster 9 binaries shipped "Workloads, images, fencing and networks 
     'make chaos PROFILE=dist MINUTES=8 SEED=$seed ARGS="--second-interface --remove-address"'
 stage chaos-overload 8 binaries shipped "The same with slow CPUs, beside a client that floods the API" \
     'make chaos PROFILE=dist MINUTES=7 SEED=$seed ARGS="--slow-cpu --greedy-client"'
+stage random-user 13 binaries shipped "New sequences of ordinary commands lose no version, configuration or data" '
+    make random-user PROFILE=dist MINUTES=6 SEED=$seed ARGS="--shorten 5"
+    make random-user PROFILE=dist MINUTES=4 SEED=$((seed + 1000)) ARGS="--shorten 5 --faults"'
 stage soak 20 binaries shipped "No resource grows under steady churn, with shortened retention" \
     'make soak PROFILE=dist HOURS=0.3 ARGS=--short-timers'
 
@@ -213,7 +218,7 @@ done
 vm_stage vm-cgroup2-kernel 23 test-programs "runtime netlink kernel-tests vm-hosts" "The kernel tests on Debian 13's kernel, with AppArmor" cgroup2-kernel
 
 # The parts of the gate.
-group slow upgrade-7deed22 postgres deploys deletions nginx sabotage waits
+group slow upgrade-7deed22 postgres deploys deletions nginx sabotage random-user-checks waits
 group peers parity parity-docker clients console rustdoc
 group vm-systemd vm-upgrade-previous vm-lifecycle
 

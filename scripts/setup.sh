@@ -9,6 +9,7 @@
 #   test            the same, the programs that tests run, kubectl and cargo-nextest
 #   test-costs      perf, to rank the tests by CPU time
 #   soak            what the nodes need, skopeo and restic
+#   random-user     what the nodes need, restic and Compose (needs micromamba)
 #   check           rustfmt, clippy and a C++ compiler
 #   lint            the same, cargo-deny, ShellCheck, ruff, mypy and the console's linters
 #   console         Chromium and Playwright, for the console's tests

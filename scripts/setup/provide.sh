@@ -60,14 +60,14 @@ fi
 
 for purpose in "$@"; do
     case $purpose in
-        demo | soak | test | console | bench* | vm* | clients | parity*) provide_busybox ;;&
+        demo | soak | random-user | test | console | bench* | vm* | clients | parity*) provide_busybox ;;&
         test | vm | clients) provide_kubectl ;;&
         vm*) link_disks ;;&
         check | lint) require_linters ;;&
         lint | console) console_tools ;;&
         lint | parity* | programs) python_environment python testbed/parity/requirements.txt ;;&
         bench-api | parity | programs) conda_forge apiserver "kubernetes-server=$APISERVER" "etcd=$APISERVER_ETCD" ;;&
-        bench-compose | console | programs | vm-replicated) conda_forge compose "docker-compose=$COMPOSE" "docker-cli=$DOCKER_CLI" ;;&
+        bench-compose | console | programs | random-user | vm-replicated) conda_forge compose "docker-compose=$COMPOSE" "docker-cli=$DOCKER_CLI" ;;&
         test)
             [ -n "${build:-}" ] || continue
             cargo_tool cargo-nextest "$NEXTEST" || fail "cargo-nextest could not be built"

@@ -3,7 +3,7 @@
 #
 # The caller sets `purposes`, `build` and `install`.
 
-PURPOSES=(demo soak test test-costs check lint console bench bench-api bench-compose bench-swarm bench-volumes bench-backups bench-net package amd64 arm64 vm
+PURPOSES=(demo soak random-user test test-costs check lint console bench bench-api bench-compose bench-swarm bench-volumes bench-backups bench-net package amd64 arm64 vm
     vm-arm64 vm-replicated uml clients parity parity-docker programs clustered fuzz docs)
 OLDEST_NODE=18.18
 
@@ -161,6 +161,11 @@ needs_of() {
             needs_of_nodes
             need_program skopeo # pushes
             need_program restic # backups
+            ;;
+        random-user)
+            needs_of_nodes
+            needs_of_conda_forge
+            need_program restic
             ;;
         test)
             needs_of_tests

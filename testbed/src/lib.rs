@@ -22,6 +22,7 @@ pub mod init;
 mod namespace;
 pub mod outside;
 pub mod playground;
+pub mod random_user;
 pub mod scenario;
 pub mod short_timers;
 pub mod slowdown;

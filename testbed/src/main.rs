@@ -48,6 +48,8 @@ enum Commands {
     Run(testbed::scenario::RunArgs),
     /// Inject random faults and maintenance into a cluster with workloads, and check its guarantees.
     Chaos(testbed::scenario::ChaosArgs),
+    /// Type random sequences of ordinary commands, and check that no version, configuration or data is lost.
+    RandomUser(testbed::random_user::RandomUserArgs),
     /// Repeat all kinds of operations for hours, and check that no resource of a node grows.
     Soak(testbed::soak::SoakArgs),
     /// Build the demo's images if they are missing, and print their paths.
@@ -180,6 +182,7 @@ fn run(command: Commands, matches: &clap::ArgMatches) -> io::Result<ExitCode> {
         }
         Commands::Run(args) => return Ok(testbed::scenario::run(&args)),
         Commands::Chaos(args) => return Ok(testbed::scenario::chaos(&args)),
+        Commands::RandomUser(args) => return Ok(testbed::random_user::run(&args)),
         Commands::Soak(args) => testbed::soak::run(&args).map_err(io::Error::other)?,
         Commands::Images => {
             let archives = images::ensure(&images::cache()).map_err(io::Error::other)?;

@@ -106,7 +106,7 @@ struct CommonArgs {
     directory: Option<PathBuf>,
 }
 
-fn parse_minutes(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_minutes(text: &str) -> Result<Duration, String> {
     let minutes = text.parse::<f64>().ok().filter(|minutes| *minutes > 0.0 && *minutes <= 10_080.0);
     minutes
         .map(|minutes| Duration::from_secs_f64(minutes * 60.0))

@@ -1,6 +1,7 @@
 //! `testbed run` and `testbed chaos`, used as CI would use them. No test asserts a failover time.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers fail as the test does")]
 
+mod random_user;
 #[path = "../cluster/support/run_directory.rs"]
 mod run_directory;
 

@@ -137,11 +137,13 @@ impl Apply {
         }
 
         let objects = self.pruning.objects(&self.files, &self.more, "apply", &self.scope)?;
-        let Some(set) =
+        let Some(mut set) =
             self.pruning.open(client, (&self.files, &self.more), &self.scope, self.is_dry_run()).await?
         else {
             return self.apply_all(client, objects, None).await;
         };
+
+        set.note_users(&objects).await;
 
         let lock = set.lock();
         lock.hold_during(self.apply_all(client, objects, Some(set))).await

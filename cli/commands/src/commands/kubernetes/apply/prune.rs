@@ -4,6 +4,7 @@
 //! next run finds everything that an interrupted one left behind.
 
 mod lock;
+mod needed;
 mod parent;
 mod plan;
 pub mod ports;
@@ -13,9 +14,7 @@ use std::sync::Arc;
 
 use api::kinds::{self, Kind};
 use api::names::{self, NameForm};
-use api::needs::Strength;
-use api::skein_v1::{Dependent, describe_dependents};
-use api::typed::{ConfigMap, Namespace, Secret};
+use api::typed::Namespace;
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
@@ -25,11 +24,11 @@ use crate::client::{Client, ClientError, escape};
 use crate::commands::kubernetes::discovery::Discovered;
 use crate::commands::kubernetes::files::{Files, Object, ParsedObject};
 use crate::commands::kubernetes::resources;
-use crate::commands::{CommandError, Scope, needs};
+use crate::commands::{CommandError, Scope};
 use crate::output;
 use lock::Lock;
 use parent::{Inventory, Parent};
-use plan::{Kept, Live, Plan, Rules};
+use plan::{Live, Plan, Rules};
 
 const MEMBER_LABEL: &str = "applyset.kubernetes.io/part-of";
 /// How often a write is tried while controllers keep changing the object's status.
@@ -94,6 +93,7 @@ impl Pruning {
             lock,
             gap,
             applied: Vec::new(),
+            earlier_users: needed::Users::new(),
             prunes_data: self.prune_data,
             is_dry_run,
         }))
@@ -108,6 +108,7 @@ pub struct ApplySet<'a> {
     /// Why manifests may be missing. Nothing is pruned then.
     gap: Option<String>,
     applied: Vec<Live>,
+    earlier_users: needed::Users,
     prunes_data: bool,
     is_dry_run: bool,
 }
@@ -223,32 +224,6 @@ impl ApplySet<'_> {
         let mut plan = Plan { unserved_kinds, ..rules.plan(obsolete, &related) };
         self.keep_needed(&mut plan).await?;
         Ok(plan)
-    }
-
-    /// Keeps the ConfigMaps and Secrets that a remaining workload needs, or would after its next rollback.
-    async fn keep_needed(&self, plan: &mut Plan) -> Result<(), CommandError> {
-        let pruned_uids: Vec<String> = plan.pruned.iter().map(|live| live.object.uid().into()).collect();
-        let counts = |user: &Dependent| {
-            !pruned_uids.contains(&user.uid)
-                && (user.strength > Strength::Rollback || user.is_rollback_target)
-        };
-
-        for live in std::mem::take(&mut plan.pruned) {
-            let mut users = Vec::new();
-            if [ConfigMap::KIND, Secret::KIND].contains(&live.kind) {
-                users = needs::users_of(self.client, live.kind, live.object.namespace(), live.object.name())
-                    .await?;
-            }
-            users.retain(counts);
-
-            if users.is_empty() {
-                plan.pruned.push(live);
-            } else {
-                plan.kept.push((live, Kept::InUse(describe_dependents(&users))));
-            }
-        }
-
-        Ok(())
     }
 
     /// Plans and deletes, without waiting for finalizers. A dry run sends no deletion.

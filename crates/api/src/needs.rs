@@ -16,6 +16,7 @@ use crate::data_references::{self, DataKind};
 use crate::kinds::Kind;
 use crate::reference::Reference;
 use crate::stacks::IMAGE_DIGESTS;
+use crate::stacks::history::mounted_files;
 use crate::typed::{
     ClusterIssuer, ConditionStatus, ConfigMap, ControllerRevision, CronJob, DaemonSet, Ingress, Issuer, Job,
     Namespace, Network, PersistentVolumeClaim, Pod, PodTemplate, PodTemplateSpec, ReplicaSet, Secret,
@@ -47,8 +48,8 @@ pub enum Strength {
 pub enum Thing {
     /// A ConfigMap, Secret, claim, service account or network. The namespace of a network is empty.
     Object { kind: &'static str, namespace: String, name: String },
-    /// A Secret that only a pull needs.
-    PullSecret { namespace: String, name: String },
+    /// One whose absence does not keep a pod from starting: a pull secret, or a revision's copy of a stack's file.
+    Preferred { kind: &'static str, namespace: String, name: String },
     /// Claims in the user's namespace that its controller names.
     Claims(ClaimFamily),
     /// A digest, or a full name with a tag.
@@ -59,6 +60,10 @@ impl Thing {
     pub fn object(kind: &Kind, namespace: &str, name: &str) -> Thing {
         let namespace = if kind.namespaced { namespace } else { "" };
         Thing::Object { kind: kind.kind, namespace: namespace.into(), name: name.into() }
+    }
+
+    fn preferred(kind: &Kind, namespace: &str, name: &str) -> Thing {
+        Thing::Preferred { kind: kind.kind, namespace: namespace.into(), name: name.into() }
     }
 }
 
@@ -117,7 +122,11 @@ fn of_template(namespace: &str, template: PodTemplateSpec<'_>) -> Vec<Thing> {
         things.push(Thing::object(PersistentVolumeClaim::KIND, namespace, claim.claim_name()));
     }
     for secret in spec.image_pull_secrets() {
-        things.push(Thing::PullSecret { namespace: namespace.into(), name: secret.name().into() });
+        things.push(Thing::preferred(Secret::KIND, namespace, secret.name()));
+    }
+
+    for file in mounted_files(template) {
+        things.push(Thing::preferred(file.kind, namespace, &file.copy_name));
     }
 
     // The default account is created again.
@@ -218,7 +227,7 @@ fn secrets_of_settings(kind: Option<&Kind>, object: &Object) -> Vec<Thing> {
         }
         Some(ServiceAccount::ID) => {
             for secret in ServiceAccount::of(object).image_pull_secrets() {
-                things.push(Thing::PullSecret { namespace: namespace.into(), name: secret.name().into() });
+                things.push(Thing::preferred(Secret::KIND, namespace, secret.name()));
             }
         }
         _ if object.kind() == "Gateway" && object.api_version().starts_with(gateway::GROUP) => {

@@ -4,10 +4,10 @@ use api::needs::{self, NEEDED_KINDS, Strength, Thing};
 use api::pod_security::Policy;
 use api::stacks::history::mounted_files;
 use api::stacks::{IMAGE_DIGESTS, STACK};
-use api::typed::{DaemonSet, Namespace, Network, PodTemplateSpec, ServiceAccount};
+use api::typed::{DaemonSet, Namespace, Network, PersistentVolumeClaim, PodTemplateSpec, ServiceAccount};
 use api::{Kind, Object, pod_security};
 
-use crate::finding::{Cause, missing_link};
+use crate::finding::{Cause, link, missing_link};
 use crate::reader::Reader;
 use crate::{pods, workloads};
 
@@ -44,12 +44,14 @@ pub fn add_causes(reader: &Reader<'_>, kind: &Kind, workload: &Object, causes: &
 
                 if reader.is_missing(kind, namespace, &name) && !has_copy(kind, &name) {
                     causes.push(missing_object(workload, kind, &name));
+                } else if kind == PersistentVolumeClaim::KIND {
+                    causes.extend(deleted_claim(reader, namespace, &name));
                 }
             }
             Thing::Image(name) if !is_pinned => {
                 causes.extend(removed_image(reader, &name));
             }
-            Thing::Image(_) | Thing::Claims(_) | Thing::PullSecret { .. } => {}
+            Thing::Image(_) | Thing::Claims(_) | Thing::Preferred { .. } => {}
         }
     }
 
@@ -94,7 +96,7 @@ fn pod_security_violation(
 
     let cause =
         Cause::degraded(REASON, &format!("Its next pod cannot start, because it violates {violation}"));
-    Some(cause.remedy("Remove these settings from the pod template, or have the namespace's level changed"))
+    Some(cause.remedy("Change these settings in the pod template, or have the namespace's level changed"))
 }
 
 fn missing_object(workload: &Object, kind: &Kind, name: &str) -> Cause {
@@ -106,6 +108,18 @@ fn missing_object(workload: &Object, kind: &Kind, name: &str) -> Cause {
     };
 
     Cause::degraded(REASON, &message).remedy(&remedy).via(missing_link(kind, namespace, name))
+}
+
+fn deleted_claim(reader: &Reader<'_>, namespace: &str, name: &str) -> Option<Cause> {
+    let kind = PersistentVolumeClaim::KIND;
+    let claim = reader.get(kind, namespace, name).ok().filter(|claim| claim.is_deleting())?;
+
+    let message = format!(
+        "Its next pod cannot start, because its claim {name} has been deleted, and goes when its pods end"
+    );
+    let cause = Cause::degraded(REASON, &message)
+        .remedy("If you need the data, copy it out of the running pod now, for example with 'skein cp'");
+    Some(cause.via(link(kind, &claim, "Terminating")))
 }
 
 fn removed_image(reader: &Reader<'_>, name: &str) -> Option<Cause> {

@@ -149,7 +149,7 @@ pub fn refusal(workload: &Object) -> Option<Cause> {
     } else if detail.contains("PodSecurity") {
         (
             "PodSecurityViolation",
-            "Remove these settings from the pod template, or have the namespace's level changed".into(),
+            "Change these settings in the pod template, or have the namespace's level changed".into(),
         )
     } else {
         ("PodsRefused", "Correct the pod template, or what refuses it".into())

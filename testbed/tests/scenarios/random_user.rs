@@ -28,7 +28,10 @@ mod slow {
     #[test]
     fn each_check_notices_its_sabotage() {
         for check in ["returns", "one-writer", "kept", "dry-run", "exit-code"] {
-            let run = play(check, &["--sabotage", check, "--shorten", "0", "--sequence", "add-service:5 preview build deploy"]);
+            let run = play(
+                check,
+                &["--sabotage", check, "--shorten", "0", "--sequence", "add-service:5 preview build deploy"],
+            );
 
             assert_eq!(run.code, Some(1));
             assert!(run.output.contains(&format!(": check {check}: ")));

@@ -60,7 +60,10 @@ impl Graph {
     pub fn for_object(view: &View, kind: &Kind, object: &Object) -> Graph {
         let scope = kind.namespaced.then(|| object.namespace());
         let mut prefixes: Vec<String> = TEMPLATE_KINDS.iter().map(|kind| keys::prefix(kind, scope)).collect();
-        let mut texts = vec![object.name()];
+
+        // A template does not have the name of its revision's copy of a file.
+        let mut texts =
+            vec![object.name().rsplit_once(".rev-").map_or(object.name(), |(original, _)| original)];
 
         match kind.id() {
             PersistentVolumeClaim::ID => texts.extend(ClaimFamily::MARKERS),
@@ -102,8 +105,8 @@ impl Graph {
 
                 match thing {
                     Thing::Claims(family) => graph.families.push((family, User { names_it: false, ..user })),
-                    Thing::PullSecret { namespace, name } => {
-                        graph.add(Thing::object(Secret::KIND, &namespace, &name), user)
+                    Thing::Preferred { kind, namespace, name } => {
+                        graph.add(Thing::Object { kind, namespace, name }, user)
                     }
                     thing => graph.add(thing, user),
                 }

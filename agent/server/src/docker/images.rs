@@ -14,7 +14,7 @@ use agent_objects::objects::references::{self, Reference};
 use agent_objects::objects::users::{self, Graph};
 use agent_objects::objects::{Freshness, Objects, Target, holds, image_pins, state_conflict, write_error};
 use api::errors::ApiError;
-use api::needs::FORMER_NAME;
+use api::needs::{FORMER_NAME, Strength};
 use api::skein_v1::{Dependent, ImageDetails, RemovedImage, describe_dependents};
 use api::typed::Image;
 use api::{Object, containers};
@@ -99,14 +99,23 @@ fn plan_tag(view: &View, from: &str, name: &str) -> Result<(TransactionBuilder, 
     let (key, tagged_record) = images::copies::with_name(&source, name);
 
     // Nodes may delete the blobs as soon as the source is removed.
-    let plan = expect_unchanged(TransactionBuilder::new(), view, &source).put(&key, tagged_record.to_vec());
+    let mut plan =
+        expect_unchanged(TransactionBuilder::new(), view, &source).put(&key, tagged_record.to_vec());
+
+    // The name takes the place of the record that has stood in for it.
+    for record in list_shared(view, Image::KIND, None) {
+        if record.annotation(FORMER_NAME) == Some(name) && digest_of(&record) == digest_of(&source) {
+            plan = plan.delete(&Target::of(Image::KIND, &record).key());
+        }
+    }
+
     let plan = references::mark(plan, view, &[Reference::Image(digest_of(&source).into())]);
     Ok((plan, tagged_record))
 }
 
 /// Removes a name, or with `force` all names of the image whose ID is given. The last name of a container's image is
-/// removed only with `force`, and the image then stays without a tag. Another needed image that cannot be pulled again stays so without
-/// `force`.
+/// removed only with `force`, and the image then stays without a tag. Without `force`, so does any other needed image that
+/// cannot be pulled again.
 pub async fn remove(objects: &Objects, name: &str, force: bool) -> Result<RemovedImage, ApiError> {
     transact(objects, |view| {
         let records = images::resolve_argument(view, name).map_err(image_error)?;
@@ -142,18 +151,22 @@ fn plan_removal(
     }
 
     let mut removal = RemovedImage { removed: name.into(), untagged, deleted: None };
+    let record = &records[0];
+    let has_tag = removal.untagged.iter().any(|name| !name.contains('@'));
+    let may_keep = !force && view.version() >= features::REVISION_IMAGES;
+
     // If another name remains, it keeps the image, provided that it is not removed concurrently.
     if let Some(remaining_record) = all_names
         .iter()
         .find(|other_record| records.iter().all(|record| record.name() != other_record.name()))
     {
+        if may_keep && has_tag && record.annotation(PULLED).is_none() && is_needed_by_name(view, record) {
+            plan = keep_without_name(plan, record, digest);
+        }
         return Ok((expect_unchanged(plan, view, remaining_record), removal));
     }
 
     // This removes the image's last name.
-    let record = &records[0];
-    let has_tag = removal.untagged.iter().any(|name| !name.contains('@'));
-
     if let Some(user) = holds::container_pods(view).iter().find(|pod| containers::image(pod) == Some(digest))
     {
         if !force || !has_tag {
@@ -168,14 +181,10 @@ fn plan_removal(
     let dependents = dependents(view, records, |_| true);
     let is_irreplaceable = !pins.is_empty() || record.annotation(PULLED).is_none();
 
-    if !force && !dependents.is_empty() && is_irreplaceable && view.version() >= features::REVISION_IMAGES {
+    if may_keep && !dependents.is_empty() && is_irreplaceable {
         if has_tag {
             let pinned_digest = pins.first().map_or(digest, |pin| &pin.digest);
-            let (key, mut untagged) =
-                pinned::untagged_record(record, pinned_digest, User::Revision, &clock::uuid());
-            untagged.set_annotation(FORMER_NAME, Image::of(record).spec().reference());
-
-            return Ok((plan.put(&key, untagged.to_vec()), removal));
+            return Ok((keep_without_name(plan, record, pinned_digest), removal));
         }
         if record.annotation_is_true(KEPT_FOR_REVISION) {
             return Err(format!(
@@ -191,6 +200,23 @@ fn plan_removal(
 
     removal.deleted = Some(digest.into());
     Ok((plan, removal))
+}
+
+fn keep_without_name(plan: TransactionBuilder, record: &Object, digest: &str) -> TransactionBuilder {
+    let (key, mut untagged) = pinned::untagged_record(record, digest, User::Revision, &clock::uuid());
+    untagged.set_annotation(FORMER_NAME, Image::of(record).spec().reference());
+
+    plan.put(&key, untagged.to_vec())
+}
+
+/// Containers and stacks are pinned to a digest, so another name of the image serves them too.
+fn is_needed_by_name(view: &View, record: &Object) -> bool {
+    let graph = Graph::for_image(view, record);
+    let is_pinned =
+        |user: &Object| containers::image(user).is_some() || user.label(api::stacks::STACK).is_some();
+
+    let users = graph.image_users([Image::of(record).spec().reference()]);
+    users.iter().any(|user| user.strength > Strength::Ended && !is_pinned(&user.object))
 }
 
 /// Who would miss something if these names of one image were removed.

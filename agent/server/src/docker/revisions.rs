@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use agent_cluster::store::list_shared;
+use agent_cluster::store::{get_shared, list_shared};
 use agent_objects::objects::delete::DeleteOptions;
 use agent_objects::objects::users::is_surplus_revision;
 use agent_objects::objects::{Target, state_conflict};
 use api::Object;
 use api::errors::ApiError;
-use api::typed::{ControllerRevision, ReplicaSet};
+use api::typed::{ControllerRevision, Namespace, ReplicaSet};
 use raft_store::View;
 
 use super::{Context, Pruned};
@@ -17,6 +17,10 @@ use super::{Context, Pruned};
 pub async fn prune(cx: Context<'_>, keep: usize) -> Result<Pruned<String>, ApiError> {
     let view = cx.linearizable_view().await?;
     let namespace = Some(cx.namespace).filter(|name| !name.is_empty());
+
+    if let Some(name) = namespace.filter(|name| get_shared(&view, Namespace::KIND, "", name).is_none()) {
+        return Err(Target { kind: Namespace::KIND, namespace: "", name }.not_found());
+    }
 
     let check = |revision: &Object, view: &View| {
         let is_surplus = is_surplus_revision(view, &Arc::new(revision.clone()), keep);

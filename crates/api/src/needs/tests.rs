@@ -36,7 +36,7 @@ fn need_for_volume(user: &Object, volume: &str) -> Option<Strength> {
 fn named(user: &Object) -> Vec<String> {
     let names = of(user).into_iter().filter_map(|need| match need.thing {
         Thing::Object { kind, namespace, name } => Some(format!("{kind} {namespace}/{name}")),
-        Thing::PullSecret { name, .. } => Some(format!("pull {name}")),
+        Thing::Preferred { name, .. } => Some(format!("pull {name}")),
         Thing::Claims(_) | Thing::Image(_) => None,
     });
     names.collect()

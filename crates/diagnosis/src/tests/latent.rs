@@ -35,6 +35,14 @@ fn running_workload_is_degraded_if_its_next_pod_cannot_start() {
 }
 
 #[test]
+fn claim_that_waits_for_its_pods_to_end_is_a_latent_fault() {
+    let mut cluster = site_with(json!({"volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]}));
+    cluster.add("PersistentVolumeClaim/data", json!({"metadata": {"deletionTimestamp": JUST_NOW}}));
+
+    cluster.expect("Deployment/web", Degraded, "CannotRestart", "has been deleted");
+}
+
+#[test]
 fn stricter_pod_security_level_is_a_latent_fault() {
     let mut cluster = site_with(json!({"containers": [{"name": "c"}]}));
     cluster.set(

@@ -143,7 +143,9 @@ pub fn deploy_broken(user: &mut User) -> Option<()> {
     user.write_compose_file();
     user.script.run_expecting(user.deploy_line(), Expected::Failure(" back"));
     for service in Vec::from_iter(user.model.services.keys().cloned()) {
-        user.script.run(format!("skein rollout status deployment/{STACK}-{service} --timeout 5m"));
+        // That command fails while the rollback has not begun.
+        let status = format!("skein rollout status deployment/{STACK}-{service}");
+        user.script.run(format!("timeout 300 sh -c 'until {status}; do sleep 1; done'"));
     }
 
     user.follow_file();

@@ -30,6 +30,7 @@ fn deletions_keep_or_name_what_is_needed() {
         removal_by_name_warns_of_a_parked_user(world),
         set_keeps_the_config_map_of_its_last_working_version(world),
         empty_directory_stops_the_pruning(world),
+        second_name_and_copy_of_a_secret_are_needed_too(world),
         removed_name_keeps_its_image_through_the_loss_of_a_node(world),
     ]);
 }
@@ -121,6 +122,29 @@ fn empty_directory_stops_the_pruning(world: &World) {
     sh(world, 0, "rmdir /srv/manifests/vendor");
     apply_version(world, "conf-e", WORKING);
     expect_exit(world, 0, "skein get serviceaccount vendored", 1, "not found");
+}
+
+fn second_name_and_copy_of_a_secret_are_needed_too(world: &World) {
+    sh(world, 0, "skein tag small:1 second:1");
+    roll_out(world, &deployment_of("second", "second:1"));
+
+    sh(world, 0, "skein rmi second:1");
+    expect_exit(world, 0, "skein why deployment/second", 3, "skein tag");
+    sh(
+        world,
+        0,
+        "skein tag small:1 second:1 && skein why deployment/second && skein delete deployment second",
+    );
+    assert!(!sh(world, 0, "skein images -a").contains("<none>"));
+
+    let file = "secrets: {key: {environment: V}}\nservices: {app: {image: 'small:1', command: sleep 999, init: true, secrets: [key]}}";
+    let project = Project::new(world, "copies", file);
+    project.prints("V=1 DEPLOY --wait && V=2 DEPLOY --wait && skein rollout undo deployment/STACK-app", "");
+    project.prints(
+        "skein delete secrets -l skein.dev/stack=STACK,skein.dev/file-revision",
+        "is needed by deployment copies-app",
+    );
+    project.prints("skein stack rm STACK", "");
 }
 
 fn removed_name_keeps_its_image_through_the_loss_of_a_node(world: &World) {

@@ -44,7 +44,9 @@ impl Prune {
         report_pruned(pruned, Some("Deleted Revisions:"), |title| println!("{title}"))?;
 
         if is_empty {
-            println!("No workload has more earlier revisions than it keeps.");
+            println!(
+                "Nothing was removed. Revisions that have pods stay, and so does the target of an automatic rollback."
+            );
         } else {
             println!("To remove their tagged images too, run 'skein image prune -a'.");
         }

@@ -54,6 +54,8 @@ pub enum Thing {
     Claims(ClaimFamily),
     /// A digest, or a full name with a tag.
     Image(String),
+    /// The digest that a pod keeps running after its tag has moved. Any name of that image serves it.
+    RunningImage(String),
 }
 
 impl Thing {
@@ -92,6 +94,7 @@ pub fn of_kind(kind: Option<&Kind>, object: &Object) -> Vec<Need> {
     let strength = kind.map_or(Strength::Restart, |kind| strength(kind, object));
 
     let mut things: Vec<Thing> = images(object).into_iter().map(Thing::Image).collect();
+    things.extend(running_images(object));
     things.extend(secrets_of_settings(kind, object));
     if let Some(kind) = kind {
         things.extend(networks(kind, object).iter().map(|name| Thing::object(Network::KIND, "", name)));
@@ -181,14 +184,16 @@ pub fn images(object: &Object) -> Vec<String> {
     collect_images(&object.0, &mut images);
     images.extend(containers::image(object).map(String::from));
 
-    // A pod keeps running its image after the tag has moved.
-    let status = Pod::of(object).status();
-    let containers = status.init_container_statuses().chain(status.container_statuses());
-    images
-        .extend(containers.filter_map(|container| container.image_id().rsplit('@').next().map(String::from)));
-
     images.retain(|image| !image.is_empty());
     images
+}
+
+fn running_images(object: &Object) -> impl Iterator<Item = Thing> {
+    let status = Pod::of(object).status();
+    let containers = status.init_container_statuses().chain(status.container_statuses());
+    let digests = containers.filter_map(|container| container.image_id().rsplit('@').next());
+
+    digests.filter(|digest| !digest.is_empty()).map(|digest| Thing::RunningImage(digest.into()))
 }
 
 /// An image's name as [`Thing::Image`] has it.

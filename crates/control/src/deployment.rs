@@ -126,7 +126,9 @@ impl<'a> Rollout<'a> {
         let is_new = has_template_of(&object, &self.object);
         // An old set keeps its own value, so that raising the Deployment's does not make serving pods unavailable.
         let probation = if is_new {
-            let guard = if self.is_updating { Guard::of_revision(self.cx, set.uid()) } else { Guard::Off };
+            // A rollback returns to a revision that is known to run, and must not wait for an unreachable node.
+            let needs_guard = self.is_updating && object.annotation(rollback::TARGET).is_none();
+            let guard = if needs_guard { Guard::of_revision(self.cx, set.uid()) } else { Guard::Off };
             Probation { min_ready_seconds: self.spec().min_ready_seconds().unwrap_or(0), guard }
         } else {
             Probation::unguarded(ReplicaSet::of(&object).spec().min_ready_seconds())

@@ -51,7 +51,7 @@ pub fn add_causes(reader: &Reader<'_>, kind: &Kind, workload: &Object, causes: &
             Thing::Image(name) if !is_pinned => {
                 causes.extend(removed_image(reader, &name));
             }
-            Thing::Image(_) | Thing::Claims(_) | Thing::Preferred { .. } => {}
+            Thing::Image(_) | Thing::RunningImage(_) | Thing::Claims(_) | Thing::Preferred { .. } => {}
         }
     }
 

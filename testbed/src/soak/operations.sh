@@ -197,6 +197,19 @@ repeat_build() {
     skein builder prune --force
 }
 
+# The name is removed while a workload needs it, and then given back.
+repeat_needed_image() {
+    skein tag small:1 "$name:1"
+    skein create deployment "$name" --image "$name:1" --replicas 0
+    prints 'is needed by' skein rmi "$name:1"
+    prints 'images of workloads' skein system df
+
+    skein tag small:1 "$name:1"
+    skein rollout prune --force
+    skein delete deployment "$name"
+    eventually skein rmi --force "$name:1"
+}
+
 repeat_load() {
     skein tag small:1 "$name:1"
     skein save --output "$directory/image.tar" "$name:1"

@@ -70,6 +70,8 @@ pub async fn handle(keyring: &KeyAccess, from: NodeId, request: Request) -> Resp
             signing::sign_recorded_client(keyring, &user, lifetime_s)
         }
         Request::SignMember { signing_request, name, address } => {
+            // The member may have applied a change of the extra names before this node has.
+            keyring.cluster.store.linearizable_view().await;
             signing::renew_member(keyring, from, signing_request, &name, &address)
         }
         Request::SetRecovery { public } => return set_recovery(keyring, epoch, from, &public).await,

@@ -121,7 +121,7 @@ fn references_of(kind: &Kind, object: &Object) -> BTreeSet<Reference> {
         Thing::Object { kind, namespace, name } if kind == PersistentVolumeClaim::KIND.kind => {
             Some(Reference::Claim(claim_key(&namespace, &name)))
         }
-        Thing::Object { .. } | Thing::Preferred { .. } => None,
+        Thing::Object { .. } | Thing::Preferred { .. } | Thing::RunningImage(_) => None,
     });
     references.collect()
 }

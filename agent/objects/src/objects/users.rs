@@ -138,9 +138,9 @@ impl Graph {
 
     /// The users of an image by one of these names or digests.
     pub fn image_users<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> Vec<&User> {
-        strongest_first(
-            names.into_iter().flat_map(|name| self.users_of(&Thing::Image(name.into()))).collect(),
-        )
+        let things =
+            names.into_iter().flat_map(|name| [Thing::Image(name.into()), Thing::RunningImage(name.into())]);
+        strongest_first(things.flat_map(|thing| self.users_of(&thing)).collect())
     }
 
     /// The names and digests of all needed images. A record that has lost its name is needed for as long as that name is,
@@ -156,6 +156,17 @@ impl Graph {
         for record in records {
             if record.annotation(FORMER_NAME).is_some_and(|name| needed.contains(name) && !is_taken(name)) {
                 needed.insert(Image::of(record).spec().digest().into());
+            }
+        }
+
+        let kept_by_name =
+            records.iter().filter(|record| needed.contains(Image::of(record).spec().reference()));
+        let kept_digests: BTreeSet<&str> = kept_by_name.flat_map(|record| digests_of(record)).collect();
+        for thing in self.by_thing.keys() {
+            if let Thing::RunningImage(digest) = thing
+                && !kept_digests.contains(digest.as_str())
+            {
+                needed.insert(digest.clone());
             }
         }
 

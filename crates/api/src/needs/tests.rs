@@ -37,7 +37,7 @@ fn named(user: &Object) -> Vec<String> {
     let names = of(user).into_iter().filter_map(|need| match need.thing {
         Thing::Object { kind, namespace, name } => Some(format!("{kind} {namespace}/{name}")),
         Thing::Preferred { name, .. } => Some(format!("pull {name}")),
-        Thing::Claims(_) | Thing::Image(_) => None,
+        Thing::Claims(_) | Thing::Image(_) | Thing::RunningImage(_) => None,
     });
     names.collect()
 }

@@ -132,6 +132,11 @@ pub fn deploy_broken(user: &mut User) -> Option<()> {
     let are_others_slow = user.rng.random_bool(0.5);
     user.build_missing_images();
 
+    let good_tag = user.model.services[&name].tag.clone();
+    if user.rng.random_bool(0.5) {
+        user.model.services.get_mut(&name)?.tag = user.new_tag();
+    }
+
     for (other, Service { tag, .. }) in user.model.services.clone() {
         if other == name {
             user.build(&tag, Quality::Broken);
@@ -149,7 +154,11 @@ pub fn deploy_broken(user: &mut User) -> Option<()> {
     }
 
     user.follow_file();
-    user.model.services.get_mut(&name)?.previous = None;
+
+    let service = user.model.services.get_mut(&name)?;
+    service.tag = good_tag;
+    service.previous = None;
+
     user.script.push(Action::Reached(user.model.stack_expectations()));
     Some(())
 }

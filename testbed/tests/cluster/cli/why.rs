@@ -220,7 +220,7 @@ fn add_quiet_mistakes(mistakes: &mut Mistakes) {
     stateful_set["spec"] = json!({
         "serviceName": "peers", "selector": stateful_set["spec"]["selector"], "template": stateful_set["spec"]["template"],
     });
-    mistakes.expect(stateful_set, "MissingService", "Service peers does not exist");
+    mistakes.add(stateful_set);
 
     let spec =
         deployment("agent", json!({"nodeSelector": {"kubernetes.io/os": "Linux"}}), json!({}))["spec"].take();
@@ -326,6 +326,7 @@ fn commands_name_the_cause(world: &World) {
 
     run("why ingress/web", 0, "ingress/web: healthy (1 of 1 paths work)");
     run("why pvc/unused", 0, "until a pod uses it");
+    run("why statefulset/members", 0, "Service peers does not exist");
     run("why node/host1", 0, "healthy");
     run("why ingress/key", EXIT_FAULT, "secret/db: has no key pasword");
     run("why", EXIT_FAULT, "deployment/crash");

@@ -257,7 +257,8 @@ fn second_prune_waits_for_the_first(world: &World) {
     expect_success(world, 0, script);
 
     // A run that was killed holds the lock only for a while.
-    let killed = "skein annotate secret locked skein.dev/applyset-lock=gone/1";
+    let lease = "{apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {name: applyset-locked.secret}, spec: {holderIdentity: gone}}";
+    let killed = format!("echo '{lease}' | skein create -f -");
     expect_exit(
         world,
         0,

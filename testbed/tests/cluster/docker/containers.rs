@@ -189,7 +189,10 @@ pub fn volumes_are_populated_and_prune_spares_claims(world: &World) {
     world.apply(0, &idle_deployment);
     user.run("skein volume create wanted && skein volume create && skein volume prune -f");
     assert_eq!(user.run("skein volume ls -q"), "claimed\nMy_site\nwanted");
-    assert_eq!(user.run("skein volume prune -af"), "Deleted Volumes:\nMy_site");
+    assert_eq!(
+        user.run("skein volume prune -af"),
+        "Deleted Volumes:\nMy_site\nVolume wanted was kept for deployment filled/resting"
+    );
 
     user.fails("skein volume rm wanted", 1, "resting");
 }

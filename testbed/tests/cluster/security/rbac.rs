@@ -69,6 +69,7 @@ fn skein_endpoint_paths(namespace: &str) -> BTreeSet<String> {
     let with_real_resource = |endpoint| match endpoint {
         Endpoint::Diagnose(namespace, _, name) => Endpoint::Diagnose(namespace, "pods", name),
         Endpoint::DiagnoseClusterWide(_, name) => Endpoint::DiagnoseClusterWide("nodes", name),
+        Endpoint::NeededBy(namespace, _, name) => Endpoint::NeededBy(namespace, "configmaps", name),
         other => other,
     };
     let paths: BTreeSet<String> = endpoints.into_iter().map(with_real_resource).map(Endpoint::path).collect();
@@ -136,7 +137,10 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
         for path in skein_endpoint_paths("team").into_iter().chain(skein_endpoint_paths("default")) {
             let last = path.rsplit('/').next().unwrap();
             let is_allowed = match last {
-                _ if ["/problems", "/diagnosis/", "/connection/"].iter().any(|part| path.contains(part)) => {
+                _ if ["/problems", "/diagnosis/", "/connection/", "/needs/"]
+                    .iter()
+                    .any(|part| path.contains(part)) =>
+                {
                     is_get
                 }
                 "usage" | "recent-usage" | "changes" => is_get,
@@ -156,7 +160,9 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
                 _ if path.contains("/usable-images/") => {
                     add(&path, is_get && last == "team", Needs::NamespaceAdmin)
                 }
-                _ if path.contains("/builds/") => add(&path, false, Needs::HigherRights),
+                _ if path.contains("/builds/") || path.contains("/disk-usage/") => {
+                    add(&path, false, Needs::HigherRights)
+                }
                 _ => add(&path, is_allowed && format!("{path}/").contains("/team/"), Needs::NamespaceAdmin),
             }
         }

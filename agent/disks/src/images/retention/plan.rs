@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+use api::needs::FORMER_NAME;
 use api::reference::{OWN_REGISTRY, Reference};
 use api::skein_v1::{ImageRetention, RetentionRule};
 use api::typed::Image;
@@ -134,7 +135,9 @@ pub fn plan(records: &[Arc<Object>], inputs: &Inputs<'_>) -> Vec<Action> {
 
     let mut actions = Vec::new();
     for image in records.iter().filter(|image| is_watched(image, &inputs.setting)) {
-        if image.annotation_is_true(KEPT_FOR_REVISION) && use_of(image) == Use::None {
+        let is_released =
+            use_of(image) == Use::None || only_recalls_an_unused_name(image, records, inputs.usage);
+        if image.annotation_is_true(KEPT_FOR_REVISION) && is_released {
             actions.push(Action::Remove(image.clone(), Cause::Released));
             continue;
         }
@@ -163,6 +166,14 @@ pub fn plan(records: &[Arc<Object>], inputs: &Inputs<'_>) -> Vec<Action> {
     }
 
     actions
+}
+
+/// Whether nothing needs the name that a record stands in for, and another record keeps its image.
+fn only_recalls_an_unused_name(image: &Object, records: &[Arc<Object>], usage: &Usage) -> bool {
+    let is_keeper =
+        |other: &Arc<Object>| id(other) == id(image) && !other.annotation_is_true(KEPT_FOR_REVISION);
+
+    image.annotation(FORMER_NAME).is_some_and(|name| !usage.may_need(name)) && records.iter().any(is_keeper)
 }
 
 fn id(image: &Object) -> &str {

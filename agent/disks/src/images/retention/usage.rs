@@ -61,6 +61,10 @@ impl Usage {
         self.revision = view.revision();
     }
 
+    pub fn may_need(&self, name: &str) -> bool {
+        self.current.as_ref().is_none_or(|names| names.0.contains(name))
+    }
+
     pub fn of(&self, image: &Object) -> Use {
         if self.current.as_ref().is_none_or(|names| names.include(image)) {
             Use::Current

@@ -221,3 +221,20 @@ fn image_that_was_kept_for_a_revision_goes_with_its_last_user() {
     assert_eq!(bench.pass_after(10).len(), 1);
     assert_eq!(bench.records[0].name(), "docker.io/library/app:1");
 }
+
+#[test]
+fn record_of_a_removed_second_name_goes_although_its_image_is_used() {
+    let mut bench = Bench::new(None);
+    bench.add("docker.io/library/first:1", "sha256:1", None);
+
+    let record = bench.add(&format!("docker.io/library/second@sha256:{}", "1".repeat(64)), "sha256:1", None);
+    record.set_annotation(KEPT_FOR_REVISION, "true");
+    record.set_annotation(FORMER_NAME, "docker.io/library/second:1");
+
+    bench.set_used(&["sha256:1", "docker.io/library/second:1"]);
+    assert_eq!(bench.pass_after(10), NONE);
+
+    bench.set_used(&["sha256:1"]);
+    assert_eq!(bench.pass_after(10).len(), 1);
+    assert_eq!(bench.records[0].name(), "docker.io/library/first:1");
+}

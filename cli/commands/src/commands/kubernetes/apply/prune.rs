@@ -83,7 +83,7 @@ impl Pruning {
     ) -> Result<Option<ApplySet<'a>>, CommandError> {
         let Some(reference) = &self.applyset else { return Ok(None) };
         let parent = Parent::open(client, reference, &scope.namespace, is_dry_run).await?;
-        let lock = Arc::new(Lock::new(client, &parent.live));
+        let lock = Arc::new(Lock::new(client, &parent.live)?);
 
         let gap = files.find_gap(more);
 
@@ -125,7 +125,6 @@ impl ApplySet<'_> {
             return Ok(());
         }
 
-        self.parent.create_if_missing(self.client).await?;
         self.lock.acquire().await?;
         self.parent.reload(self.client).await
     }

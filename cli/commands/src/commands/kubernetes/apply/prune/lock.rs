@@ -1,12 +1,12 @@
 //! Lets one command at a time apply a set, so that none prunes what another has just applied.
 //!
-//! The lock is an annotation of the parent, which its holder keeps changing. Another command takes it over once it has
+//! The lock is a Lease beside the parent, whose holder keeps changing it. Another command takes it over once it has
 //! seen one value for long enough, so no two clocks are compared. The holder checks it before each deletion.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use api::Object;
+use api::{Kind, Object};
 use hyper::Method;
 use portable::clock;
 use serde_json::json;
@@ -16,10 +16,11 @@ use super::plan::Live;
 use super::{WRITE_ATTEMPTS, get_if_exists};
 use crate::client::{Client, ClientError};
 use crate::commands::CommandError;
+use crate::commands::kubernetes::resources;
 use crate::output;
 
-/// `HOLDER/NUMBER`, both random.
-const ANNOTATION: &str = "skein.dev/applyset-lock";
+/// Leaves room for the prefix of the Lease's name.
+const MAX_NAME_CHARACTERS: usize = 200;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
 /// After this long without a renewal, the holder is taken to have ended.
 const EXPIRY: Duration = Duration::from_secs(15);
@@ -30,21 +31,30 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 pub struct Lock {
     client: Client,
     parent: Live,
+    kind: &'static Kind,
+    name: String,
+    /// The Lease's holder is this and a number, both random.
     holder: String,
     is_acquired: AtomicBool,
-    /// False for a user who may not change the parent.
+    /// False for a user who may not write Leases.
     is_written: AtomicBool,
 }
 
 impl Lock {
-    pub(super) fn new(client: &Client, parent: &Live) -> Lock {
-        Lock {
+    pub(super) fn new(client: &Client, parent: &Live) -> Result<Lock, CommandError> {
+        let parent_name: String = parent.object.name().chars().take(MAX_NAME_CHARACTERS).collect();
+
+        Ok(Lock {
             client: client.clone(),
+            kind: resources::kind("leases")?,
+            name: format!("applyset-{parent_name}.{}", parent.kind.singular)
+                .replace("..", ".")
+                .replace("-.", "."),
             parent: parent.clone(),
             holder: format!("{:016x}/", clock::random_u64()),
             is_acquired: AtomicBool::new(false),
             is_written: AtomicBool::new(false),
-        }
+        })
     }
 
     pub(super) fn is_acquired(&self) -> bool {
@@ -57,8 +67,12 @@ impl Lock {
 
         loop {
             let now = clock::monotonic();
-            let parent = Object(self.client.get(&self.parent.path()).await?);
-            let is_free = match (parent.annotation(ANNOTATION), &seen) {
+            let lease = match get_if_exists(&self.client, &self.path()).await {
+                Err(error) if error.code() == Some(403) => None,
+                result => result?,
+            };
+
+            let is_free = match (lease.as_ref().map(holder_of), &seen) {
                 (None, _) => true,
                 (Some(value), Some((seen_value, since))) if value == seen_value => now - *since >= EXPIRY,
                 (Some(value), _) => {
@@ -70,7 +84,7 @@ impl Lock {
                 }
             };
 
-            if is_free && self.try_to_take(&parent).await? {
+            if is_free && self.try_to_take(lease.as_ref()).await? {
                 self.is_acquired.store(true, Ordering::Relaxed);
                 return Ok(());
             }
@@ -85,10 +99,12 @@ impl Lock {
         }
     }
 
-    async fn try_to_take(&self, parent: &Object) -> Result<bool, CommandError> {
-        match self.write(parent, Some(self.new_value())).await {
+    async fn try_to_take(&self, expired: Option<&Object>) -> Result<bool, CommandError> {
+        match self.write(expired).await {
             Ok(()) => self.is_written.store(true, Ordering::Relaxed),
-            Err(error) if error.code() == Some(409) => return Ok(false),
+            Err(error) if error.code() == Some(409) || (error.code() == Some(404) && expired.is_some()) => {
+                return Ok(false);
+            }
             Err(error) if error.code() == Some(403) => {
                 output::warn(&format!("cannot lock the set, so do not apply it twice at once: {error}"));
             }
@@ -100,7 +116,7 @@ impl Lock {
 
     /// Fails if another command has taken the lock over.
     pub(super) async fn renew(&self) -> Result<(), CommandError> {
-        self.replace(Some(self.new_value())).await
+        self.change(Change::Renew).await
     }
 
     /// Runs a command that may acquire the lock, renews it meanwhile, and then releases it.
@@ -125,49 +141,70 @@ impl Lock {
         };
 
         // A lock that cannot be released expires.
-        let _ = tokio::time::timeout(RENEWAL_INTERVAL, self.replace(None)).await;
+        let _ = tokio::time::timeout(RENEWAL_INTERVAL, self.change(Change::Release)).await;
         result
     }
 
-    async fn replace(&self, value: Option<String>) -> Result<(), CommandError> {
+    async fn change(&self, change: Change) -> Result<(), CommandError> {
         if !self.is_written.load(Ordering::Relaxed) {
             return Ok(());
         }
 
-        let is_own = |parent: &Object| {
-            parent.annotation(ANNOTATION).is_some_and(|value| value.starts_with(&self.holder))
-        };
+        let is_own = |lease: &Object| holder_of(lease).starts_with(&self.holder);
         for _ in 0..WRITE_ATTEMPTS {
-            let Some(parent) = get_if_exists(&self.client, &self.parent.path()).await?.filter(is_own) else {
-                break;
-            };
+            let Some(lease) = get_if_exists(&self.client, &self.path()).await?.filter(is_own) else { break };
 
-            match self.write(&parent, value.clone()).await {
+            let result = match change {
+                Change::Renew => self.write(Some(&lease)).await,
+                Change::Release => self.delete(&lease).await,
+            };
+            match result {
                 Err(error) if error.code() == Some(409) => {}
                 result => return Ok(result?),
             }
         }
 
         Err(CommandError::Failed(format!(
-            "another command has changed {}: try again when it has finished",
+            "another command has taken over the set {}: try again when it has finished",
             self.parent
         )))
     }
 
-    fn new_value(&self) -> String {
-        format!("{}{:016x}", self.holder, clock::random_u64())
+    fn path(&self) -> String {
+        resources::path(self.kind, self.parent.object.namespace(), &self.name)
     }
 
-    /// Fails with a conflict if the parent has changed since it was read.
-    async fn write(&self, parent: &Object, value: Option<String>) -> Result<(), ClientError> {
-        let metadata =
-            json!({"resourceVersion": parent.resource_version(), "annotations": {ANNOTATION: value}});
-        let path = format!("{}?fieldManager={FIELD_MANAGER}", self.parent.path());
-        let body = json!({"metadata": metadata}).to_string();
+    /// Fails with a conflict unless the Lease is still as it was read.
+    async fn write(&self, old: Option<&Object>) -> Result<(), ClientError> {
+        let (method, path) = match old {
+            Some(_) => (Method::PUT, self.path()),
+            None => (Method::POST, self.kind.path(Some(self.parent.object.namespace()))),
+        };
+        let lease = json!({
+            "apiVersion": self.kind.api_version(), "kind": self.kind.kind,
+            "metadata": {"name": self.name, "resourceVersion": old.and_then(Object::resource_version)},
+            "spec": {"holderIdentity": format!("{}{:016x}", self.holder, clock::random_u64())},
+        });
 
+        let path = format!("{path}?fieldManager={FIELD_MANAGER}");
+        self.client.request_json(method, &path, "application/json", lease.to_string().into()).await.map(drop)
+    }
+
+    async fn delete(&self, lease: &Object) -> Result<(), ClientError> {
+        let options = json!({"preconditions": {"resourceVersion": lease.resource_version()}});
         self.client
-            .request_json(Method::PATCH, &path, "application/merge-patch+json", body.into())
+            .request_json(Method::DELETE, &self.path(), "application/json", options.to_string().into())
             .await
             .map(drop)
     }
+}
+
+#[derive(Clone, Copy)]
+enum Change {
+    Renew,
+    Release,
+}
+
+fn holder_of(lease: &Object) -> &str {
+    lease.text("/spec/holderIdentity")
 }

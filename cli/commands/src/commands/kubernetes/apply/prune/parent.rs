@@ -174,22 +174,6 @@ impl Parent {
         json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": metadata})
     }
 
-    /// Gives the lock a place.
-    pub async fn create_if_missing(&self, client: &Client) -> Result<(), CommandError> {
-        if !self.live.object.uid().is_empty() {
-            return Ok(());
-        }
-
-        let path = self.live.kind.path(Some(self.live.object.namespace()));
-        let path = format!("{path}?fieldManager={FIELD_MANAGER}");
-        let body = self.document(&self.inventory).to_string();
-
-        match client.request_json(Method::POST, &path, "application/json", body.into()).await {
-            Err(error) if error.code() != Some(409) => Err(self.write_error(&error)),
-            _ => Ok(()),
-        }
-    }
-
     pub async fn reload(&mut self, client: &Client) -> Result<(), CommandError> {
         let stored = get_if_exists(client, &self.live.path()).await?;
         self.inventory = self.read(stored.as_ref())?;

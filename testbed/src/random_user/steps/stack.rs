@@ -98,7 +98,9 @@ pub fn add_service(user: &mut User) -> Option<()> {
     let new_storage =
         [Storage::None, Storage::Named(format!("data{number}")), Storage::Slots(format!("slot{number}-"))];
     let storage = user.model.spare_storage.pop().or_else(|| user.choose(new_storage))?;
-    let replicas = user.rng.random_range(1..=storage.max_replicas());
+
+    // Only a slot above the first can be scaled away.
+    let replicas = user.rng.random_range(2..=3).min(storage.max_replicas());
 
     let service =
         Service { tag: user.new_tag(), config: number, replicas, storage, running: None, previous: None };
@@ -150,7 +152,7 @@ pub fn deploy_broken(user: &mut User) -> Option<()> {
     for service in Vec::from_iter(user.model.services.keys().cloned()) {
         // That command fails while the rollback has not begun.
         let status = format!("skein rollout status deployment/{STACK}-{service}");
-        user.script.run(format!("timeout 300 sh -c 'until {status}; do sleep 1; done'"));
+        user.script.run(format!("timeout 180 sh -c 'until {status}; do sleep 1; done'"));
     }
 
     user.follow_file();

@@ -11,6 +11,7 @@ const PAGE: &str = include_str!("../../../../docs/run/git.md");
 const PREPARE: &str = r"mkdir -p bin base/root/bin
 strip -o bin/skein /usr/local/bin/skein
 cp $(command -v git) base/root/bin/
+for script in submodule sh-setup sh-i18n; do cp --parents $(git --exec-path)/git-$script base/root; done
 cp -L --parents $(ldd bin/skein base/root/bin/git | grep -o '/[^ ]*\.so[^ ]*' | sort -u) base/root
 printf 'FROM small:1\nCOPY root /\nENV PATH=/usr/local/bin:/bin\n' >base/Dockerfile
 skein build -t buildpack-deps:bookworm-scm base

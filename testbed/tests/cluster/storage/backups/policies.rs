@@ -38,8 +38,14 @@ fn changed_volume_is_a_problem_until_it_is_paused(world: &World, host: usize) {
 
     expect_success(world, host, remedy);
     expect_exit(world, host, "skein backup create --volume busy", 0, "the same pods: default/quiet");
-    let problems = world.api(host).get("/skein/v1/problems").unwrap().to_string();
-    assert!(!problems.contains("ChangedDuringBackup"), "{problems}");
+    let problems = || world.api(host).get("/skein/v1/problems").unwrap().to_string();
+    assert!(
+        problems().contains("ChangedDuringBackup"),
+        "a restore of the cluster still uses the changed copy"
+    );
+
+    expect_success(world, host, "skein backup create");
+    assert!(!problems().contains("ChangedDuringBackup"), "{}", problems());
 }
 
 fn volume_backup_restores_and_displaces_nothing(world: &World, host: usize) {

@@ -384,3 +384,8 @@
 - reason: skein warns about a binding whose policy does not exist.
   differences: |
     generated/admission-policy-binding#* warnings: [*has no effect until*] != []
+
+- reason: skein also names the Service that has a node port, so that a user can find it.
+  differences: |
+    conflicts/allocations-are-exclusive#3 body*.message: "*already allocated to service/a" != "*already allocated"
+    health-check-port/taken#3 body*.message: "*already allocated to service/a" != "*already allocated"

@@ -11,12 +11,14 @@ pub fn apply(check: Check, script: &mut Script) {
 
     let misdeed = match &mut script.0[index] {
         Action::Restart(expectations) if check == Check::OneWriter => {
-            let Some(volume) = expectations.iter().find_map(|expectation| expectation.marks.keys().next())
-            else {
-                return;
-            };
+            let mut mounts =
+                expectations.iter().filter_map(|own| Some((&own.label, own.marks.keys().next()?)));
+            let Some(((key, value), volume)) = mounts.next() else { return };
+
+            let node =
+                format!("$(skein get pods -l {key}={value} -o 'jsonpath={{.items[0].spec.nodeName}}')");
             let line = "for n in 1 2; do echo 00000000 $n >>/data/records; sleep 2; done";
-            run(format!("skein run --rm -v {volume}:/data {BUSYBOX} sh -c '{line}'"))
+            run(format!("skein run --rm --node {node} -v {volume}:/data {BUSYBOX} sh -c '{line}'"))
         }
         Action::Restart(expectations) => {
             let Some(name) = expectations.first().map(|expectation| &expectation.deployment) else { return };

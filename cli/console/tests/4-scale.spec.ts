@@ -75,9 +75,11 @@ test("5,000 pods are listed, scrolled, filtered and updated", async ({ page, ope
   expect(times.length).toBeLessThan(3 + (Math.max(...times) - Math.min(...times)) / SHORTEST_BATCH_MS);
   expect(await elements()).toBeLessThan(MOST_ELEMENTS);
 
+  // Each pod becomes a problem once it has waited for its scheduler for a minute.
   await visit(page, "problems");
-  await expect(page.getByRole("main")).toContainText("No problems");
-  await expect(page.getByRole("main")).not.toContainText("not shown");
+  await expect(page.getByRole("main")).toContainText("4,300 more are not shown", { timeout: 120_000 });
+  await expect(page.getByRole("main")).toContainText("1,000 total");
+  await expect(row(page, name(0))).toContainText("SchedulerNotWorking");
   await expectToFit(page, "problems");
   expect(await elements()).toBeLessThan(MOST_ELEMENTS);
   await screenshot(page, "many-problems");

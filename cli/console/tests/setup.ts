@@ -14,7 +14,7 @@ export default function setup() {
   }
   skein(`rollout status -n ${PAYMENTS} deployment/${GATEWAY}-server --timeout 3m`);
 
-  const configure = "skein backup configure --repository /var/lib/backups --password-file /run/password --every off";
+  const configure = "skein backup configure --repository /srv/backups --password-file /run/password --every off";
   testbed("shell", "host1", "sh", "-c", `echo test-password >/run/password && ${configure}`);
   skein("backup create");
 }

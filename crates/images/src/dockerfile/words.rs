@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::iter::Peekable;
 use std::str::Chars;
 
+mod patterns;
+
 /// The nesting limit for expansions such as `${A:-${B:-…}}`.
 const MAX_DEPTH: usize = 32;
 /// The limit on expanded text, which stops variables from growing exponentially.
@@ -149,44 +151,13 @@ impl Scope {
             ('-', false) | ('+', true) => word,
             ('+', false) => String::new(),
             ('?', false) => return Err(format!("{name} is not set: {word}")),
-            ('#' | '%', _) => trim_pattern(&value, &word, operator == '#', is_double).into(),
+            ('#', _) => patterns::trim_prefix(&value, &word, is_double)?.into(),
+            ('%', _) => patterns::trim_suffix(&value, &word, is_double)?.into(),
             ('/', _) => {
                 let (old, new) = word.split_once('/').unwrap_or((&word, ""));
-                replace_pattern(&value, old, new, is_double)?
+                patterns::replace(&value, old, new, is_double)?
             }
             _ => return Err(format!("unsupported modifier in ${{{name}…}}: use :- :+ :? # % or /")),
         })
     }
-}
-
-/// Removes the prefix or suffix that matches a pattern.
-fn trim_pattern<'a>(value: &'a str, pattern: &str, at_front: bool, longest: bool) -> &'a str {
-    let Ok(pattern) = glob::Pattern::new(pattern) else { return value };
-    let splits = (0..=value.len()).filter_map(|at| value.split_at_checked(at));
-    let splits = splits.map(|(front, back)| if at_front { (front, back) } else { (back, front) });
-    let mut rests = splits.filter(|(removed, _)| pattern.matches(removed)).map(|(_, rest)| rest);
-    let rest = if at_front == longest { rests.next_back() } else { rests.next() };
-    rest.unwrap_or(value)
-}
-
-fn replace_pattern(mut value: &str, pattern: &str, new: &str, replaces_all: bool) -> Result<String, String> {
-    let mut out = String::new();
-    while let Some(c) = value.chars().next() {
-        // Try the longest match at the front.
-        let rest = trim_pattern(value, pattern, true, true);
-        if rest.len() == value.len() {
-            out.push(c);
-            value = &value[c.len_utf8()..];
-        } else if replaces_all {
-            if out.len() > MAX_EXPANDED_BYTES {
-                return Err(TOO_LONG.into());
-            }
-            out += new;
-            value = rest;
-        } else {
-            return Ok(out + new + rest);
-        }
-    }
-
-    Ok(out)
 }

@@ -1,7 +1,7 @@
 //! All timeouts and intervals of this crate, in milliseconds and ticks. They are measured against the `now`
 //! that the driver passes in.
 //!
-//! `Replica::set_timeout_factor` multiplies the timeouts of elections, reads and silent feeders.
+//! `Replica::set_timeout_factor` multiplies the timeouts of elections, reads and feeds.
 //!
 //! More frequent heartbeats would allow faster elections, but each costs three packets per follower, which is
 //! most of an idle leader's CPU use. QUIC retransmits quickly, so the election timeout only has to cover a

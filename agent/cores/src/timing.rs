@@ -110,7 +110,9 @@ pub const MESH_KEEP_OPEN: Duration = ms(4_000);
 /// The round trip that a new connection assumes.
 pub const MESH_INITIAL_RTT: Duration = ms(100);
 /// How long an unauthenticated peer has to identify itself and send its request.
-pub const UNAUTHENTICATED_TIMEOUT: Duration = ms(5_000);
+pub const UNAUTHENTICATED_TIMEOUT: Stretched = Stretched(ms(5_000));
+/// Timeout of a connection for a join. A new node learns the factor from its first one.
+pub const JOIN_CONNECT_TIMEOUT: Stretched = Stretched(ms(5_000));
 /// Timeout of a join request, which takes several writes through the leader.
 pub const JOIN_REQUEST_TIMEOUT: Duration = ms(20_000);
 /// Timeout for sending a snapshot to another node.

@@ -9,6 +9,7 @@ use agent_cluster::identity::{self, Identity};
 use agent_cluster::mesh::join;
 use agent_cluster::mesh::wire::{JoinRequest, JoinResponse, NO_VOTER_PREFIX};
 use agent_cluster::store::OpenMode;
+use agent_cores::timing;
 use agent_members::members::address::{mismatch, selection};
 use agent_members::members::join::JoinError;
 use agent_members::members::{advertised, timeout_factor};
@@ -38,6 +39,8 @@ pub(super) async fn join_cluster(
     // Two connections, because a member waits only briefly for the request, and the steps between may be slow.
     let connect = || join::connect(address, &token, raft_store::Supported::OURS);
     let greeting = connect().await?.greeting;
+    timing::set_factor(greeting.timeout_factor.unwrap_or(1));
+
     if no_voter && !greeting.accepts_no_voter {
         return Err(join::JoinError::Refused(JoinError::NoVoterUnsupported.to_string()).into());
     }

@@ -292,8 +292,9 @@ impl Follower {
     fn leave_backoff_ms(&self, now: Millis, status: ReplicaStatus) -> Option<u64> {
         let subscription = self.subscription.as_ref()?;
         let has_leader = status.is_member && status.silent_ms < timing::FEEDER_TIMEOUT_MS;
-        let is_leaderless =
-            subscription.leaderless_since.is_some_and(|at| now.since(at) >= timing::FEED_LEADERLESS_MS);
+        let is_leaderless = subscription
+            .leaderless_since
+            .is_some_and(|at| now.since(at) >= timing::FEED_LEADERLESS_MS * self.timeout_factor);
         let is_too_far =
             subscription.status.is_some_and(|feeder_status| feeder_status.hops >= limits::FEED_HOPS);
 

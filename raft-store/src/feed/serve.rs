@@ -31,6 +31,7 @@ pub(crate) struct FeederContext<'a> {
     pub(crate) other_voters: Vec<NodeId>,
     /// The size of a snapshot chunk.
     pub(crate) chunk_bytes: usize,
+    pub(crate) timeout_factor: u64,
 }
 
 /// Subscribers are split into this many groups with staggered send times, so that they do not all work at once.
@@ -386,11 +387,14 @@ impl Feeder {
         // has its own timeout.
         self.subscribers.retain(|_, subscriber| {
             subscriber.transfer.is_some()
-                || now.since(subscriber.last_received) < timing::SUBSCRIBER_TIMEOUT_MS
+                || now.since(subscriber.last_received)
+                    < timing::SUBSCRIBER_TIMEOUT_MS * context.timeout_factor
         });
         self.stale_since = if context.is_current { None } else { self.stale_since.or(Some(now)) };
 
-        let is_stale = self.stale_since.is_some_and(|at| now.since(at) >= timing::FEED_STALE_MS);
+        let is_stale = self
+            .stale_since
+            .is_some_and(|at| now.since(at) >= timing::FEED_STALE_MS * context.timeout_factor);
         let (limit, reason) = if is_stale {
             (0, RejectReason::Behind)
         } else {
@@ -514,7 +518,7 @@ impl Subscriber {
 
     /// Cancels a stalled snapshot transfer, and tracks whether the subscriber has caught up.
     fn update_progress(&mut self, now: Millis, context: &FeederContext<'_>) {
-        if self.transfer.as_ref().is_some_and(|transfer| transfer.is_stuck(now)) {
+        if self.transfer.as_ref().is_some_and(|transfer| transfer.is_stuck(now, context.timeout_factor)) {
             self.cancel_transfer(now);
         }
 

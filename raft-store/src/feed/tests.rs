@@ -260,6 +260,7 @@ impl Store {
             members: &self.members,
             other_voters: vec![NodeId(2)],
             chunk_bytes: 8,
+            timeout_factor: 1,
         }
     }
 }
@@ -448,6 +449,11 @@ fn rejected_batches_are_resent_with_backoff() {
         ((14, 3), 0),
         "a heartbeat names the last entry sent"
     );
+
+    let patient = FeederContext { timeout_factor: 3, ..store.context(14) };
+    poll_messages(&mut feeder, 500 + timing::SUBSCRIBER_TIMEOUT_MS, &patient);
+    assert_eq!(feeder.subscriber_count(), 1, "the timeout factor gives it more time");
+
     assert!(
         poll_messages(&mut feeder, 500 + timing::SUBSCRIBER_TIMEOUT_MS, &context).is_empty(),
         "a silent subscriber is dropped"

@@ -82,10 +82,10 @@ impl SnapshotTransfer {
 
     /// Whether the transfer has failed: the complete snapshot was not installed in time, acknowledgements
     /// have stopped, or the receiver has lost chunks.
-    pub(super) fn is_stuck(&self, now: Millis) -> bool {
+    pub(super) fn is_stuck(&self, now: Millis, timeout_factor: u64) -> bool {
         let is_all_acked = self.total_chunks == Some(self.first_unacked);
         let timeout_ms = if is_all_acked { timing::FEED_INSTALL_MS } else { timing::TRANSFER_STALL_MS };
-        self.has_lost_chunks || now.since(self.last_progress) >= timeout_ms
+        self.has_lost_chunks || now.since(self.last_progress) >= timeout_ms * timeout_factor
     }
 
     /// The messages to be sent now.

@@ -127,8 +127,8 @@ impl<D: Disk> Replica<D> {
         }
 
         // An observer with neither a feed nor recent Raft messages no longer knows the leader.
-        let is_isolated =
-            self.follower.feeder_status().is_none() && status.silent_ms >= timing::FEED_LEADERLESS_MS;
+        let is_isolated = self.follower.feeder_status().is_none()
+            && status.silent_ms >= timing::FEED_LEADERLESS_MS * self.timeout_factor;
         if is_isolated && !status.is_member && !status.is_leader {
             self.node.raft.leader_id = raft::INVALID_ID;
         }
@@ -418,6 +418,7 @@ impl<D: Disk> Replica<D> {
             members: &self.state.members,
             other_voters: self.other_voters(),
             chunk_bytes: self.config.feed_piece_bytes,
+            timeout_factor: self.timeout_factor,
         };
 
         let result = work(&mut feeder, &context);

@@ -80,7 +80,7 @@ async fn accept(
     permit: OwnedSemaphorePermit,
     address_permit: Option<AddressPermit>,
 ) {
-    let connection = match tokio::time::timeout(timing::UNAUTHENTICATED_TIMEOUT, handshake).await {
+    let connection = match tokio::time::timeout(timing::UNAUTHENTICATED_TIMEOUT.get(), handshake).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return debug!(%error, "mesh handshake failed"),
         Err(_) => return debug!("mesh handshake timed out"),

@@ -86,7 +86,7 @@ pub(super) async fn connect_with(
     let local_address = SocketAddr::new(std::net::Ipv4Addr::UNSPECIFIED.into(), 0);
     let endpoint = Endpoint::client(local_address).map_err(broken_error(address))?;
     let dialling = endpoint.connect_with(config, address, pki::SERVER_NAME).map_err(broken_error(address))?;
-    let connection = match tokio::time::timeout(std::time::Duration::from_secs(5), dialling).await {
+    let connection = match tokio::time::timeout(timing::JOIN_CONNECT_TIMEOUT.get(), dialling).await {
         Err(_) | Ok(Err(quinn::ConnectionError::TimedOut)) => return Err(JoinError::Unreachable { address }),
         Ok(Err(error)) => return Err(JoinError::Untrusted { address, why: error.to_string() }),
         Ok(Ok(connection)) => connection,
@@ -184,7 +184,7 @@ pub async fn serve(mesh: Mesh, connection: Connection, permit: OwnedSemaphorePer
     };
 
     let Ok(Some((mut send, request, supported))) =
-        tokio::time::timeout(timing::UNAUTHENTICATED_TIMEOUT, receive_request).await
+        tokio::time::timeout(timing::UNAUTHENTICATED_TIMEOUT.get(), receive_request).await
     else {
         return connection.close(2u32.into(), b"no join request");
     };

@@ -62,6 +62,7 @@
 
 pub(crate) mod action;
 pub mod arp;
+pub mod connection_table;
 mod deprecated;
 pub(crate) mod desired;
 pub mod dns;

@@ -3,6 +3,7 @@
 //!
 //! The object is written only when something changes. There is no heartbeat.
 
+mod connection_table;
 mod disk_hangs;
 mod logins;
 mod paths;

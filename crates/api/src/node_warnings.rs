@@ -10,6 +10,14 @@ pub const BACKUP_REPOSITORY_MISSING: &str = "BackupRepositoryMissing";
 pub const HANDOVER_FAILED: &str = "HandoverFailed";
 /// Only small packets reach the pods of some nodes.
 pub const LARGE_PACKETS_DROPPED: &str = "LargePacketsDropped";
+/// The kernel's table of tracked connections is full, or nearly so.
+pub const CONNECTION_TABLE_FULL: &str = "ConnectionTableFull";
 
-pub const ALL: [&str; 5] =
-    [DISK_FILLING, RESTIC_MISSING, BACKUP_REPOSITORY_MISSING, HANDOVER_FAILED, LARGE_PACKETS_DROPPED];
+pub const ALL: [&str; 6] = [
+    DISK_FILLING,
+    RESTIC_MISSING,
+    BACKUP_REPOSITORY_MISSING,
+    HANDOVER_FAILED,
+    LARGE_PACKETS_DROPPED,
+    CONNECTION_TABLE_FULL,
+];

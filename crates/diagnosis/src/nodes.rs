@@ -20,7 +20,7 @@ const DISK_REMEDY: &str = "'skein system df' shows what is kept for whom. Remove
 const MESH_PORT: &str = "its UDP port, by default 7443";
 
 /// The conditions that report a problem when they are true, each with its remedy.
-const PROBLEMS: [(&str, &str); 13] = [
+const PROBLEMS: [(&str, &str); 14] = [
     ("DiskPressure", DISK_REMEDY),
     (node_warnings::DISK_FILLING, DISK_REMEDY),
     (node_warnings::RESTIC_MISSING, "Until then, backups fail or lack this node's volumes"),
@@ -31,6 +31,10 @@ const PROBLEMS: [(&str, &str); 13] = [
     (
         node_warnings::LARGE_PACKETS_DROPPED,
         "Lower the MTU of the nodes' interfaces: 'skein doctor' measures that of the path",
+    ),
+    (
+        node_warnings::CONNECTION_TABLE_FULL,
+        "Raise net.netfilter.nf_conntrack_max on the node with sysctl, or find the source with 'conntrack -L'",
     ),
     ("StoreDiskLow", "Enlarge that disk, or remove old stores and other files from it"),
     (DISK_HANGS, DISK_HANGS_REMEDY),

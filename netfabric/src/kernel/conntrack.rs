@@ -1,4 +1,4 @@
-//! Lists conntrack entries by their NAT status, and deletes single entries, through ctnetlink.
+//! Lists conntrack entries by their NAT status, deletes single entries, and counts drops, through ctnetlink.
 //!
 //! A retransmitted SYN goes to the same endpoint as the first, even if that is gone. So a removed endpoint's
 //! unanswered TCP entries and all its UDP entries are deleted, also at startup for those removed meanwhile.
@@ -11,7 +11,9 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
-use netlink_packet_core::{DefaultNla, Emitable, NLM_F_DUMP, NetlinkMessage, NetlinkPayload, Nla};
+use netlink_packet_core::{
+    DefaultNla, Emitable, NLM_F_DUMP, NetlinkMessage, NetlinkPayload, Nla, NlasIterator,
+};
 use netlink_packet_netfilter::conntrack::{
     ConntrackAttribute, ConntrackMessage, ConntrackMessageType, IPTuple, ProtoTuple, Protocol as Number,
     Status, Tuple,
@@ -29,6 +31,9 @@ const FILTER: u16 = 25; // CTA_FILTER
 const NESTED: u16 = libc::NLA_F_NESTED as u16;
 const FILTER_ORIG_FLAGS: u16 = 1; // CTA_FILTER_ORIG_FLAGS
 const FILTER_BY_PROTO: u32 = 1 << 3; // CTA_FILTER_F_CTA_PROTO_NUM
+const GET_STATS_CPU: u8 = 4; // IPCTNL_MSG_CT_GET_STATS_CPU
+const STATS_DROPS: [u16; 2] = [10, 11]; // CTA_STATS_DROP, CTA_STATS_EARLY_DROP
+const NETFILTER_HEADER_BYTES: usize = 4;
 
 /// A connection whose destination was translated.
 #[derive(Debug, Clone)]
@@ -173,6 +178,24 @@ pub fn delete(netfilter: &Requester, key: &Key) -> io::Result<()> {
         Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(()),
         result => result,
     }
+}
+
+/// The packets that could not be tracked and the entries that were evicted, on all CPUs.
+pub fn drop_count(netfilter: &Requester) -> io::Result<u64> {
+    let message = ConntrackMessage::Other { message_type: GET_STATS_CPU, attributes: Vec::new() };
+    let mut total = 0;
+
+    netfilter.exchange(request(message), NLM_F_DUMP, |response| {
+        let attributes = response.payload().get(NETFILTER_HEADER_BYTES..).unwrap_or_default();
+
+        for attribute in NlasIterator::new(attributes).map_while(Result::ok) {
+            if STATS_DROPS.contains(&attribute.kind()) {
+                total += u64::from(attribute.value().try_into().map_or(0, u32::from_be_bytes));
+            }
+        }
+    })?;
+
+    Ok(total)
 }
 
 /// Also returns `None` for an entry that the crate cannot decode, so that connection is left alone.

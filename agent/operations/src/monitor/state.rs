@@ -85,6 +85,7 @@ pub async fn page(monitor: &Monitor) -> String {
 
     add_nodes(&mut page, cluster, &view);
     add_traffic(&mut page);
+    add_connection_table(&mut page).await;
     super::clients::add(&mut page);
     super::kubelet::add_running(&mut page, &monitor.runtime, cluster.name()).await;
 
@@ -197,6 +198,18 @@ fn add_traffic(page: &mut Page) {
     let seconds =
         totals.iter().map(|(name, totals)| (labels([("ingress", name)]), totals.time.as_secs_f64()));
     page.add("skein_ingress_request_seconds_total", "Time until the end of those requests", seconds);
+}
+
+async fn add_connection_table(page: &mut Page) {
+    let Ok(Ok(usage)) = clock::blocking(netfabric::connection_table::usage).await else { return };
+
+    page.gauge("skein_conntrack_entries", "Connections that the kernel tracks", usage.entries as f64);
+    page.gauge("skein_conntrack_limit", "The most connections that the kernel can track", usage.limit as f64);
+    page.add(
+        "skein_conntrack_drops_total",
+        "Packets that the kernel could not track, and connections that it evicted",
+        [(labels([]), usage.drops as f64)],
+    );
 }
 
 fn add_objects(page: &mut Page, monitor: &Monitor, view: &View) {

@@ -7,10 +7,12 @@ use agent_cluster::clock;
 use agent_storage::backups::readiness::{self, ResticCheck};
 use api::Object;
 use api::node_warnings::{
-    self, BACKUP_REPOSITORY_MISSING, HANDOVER_FAILED, LARGE_PACKETS_DROPPED, RESTIC_MISSING,
+    self, BACKUP_REPOSITORY_MISSING, CONNECTION_TABLE_FULL, HANDOVER_FAILED, LARGE_PACKETS_DROPPED,
+    RESTIC_MISSING,
 };
 use tokio::sync::watch;
 
+use super::connection_table::TableCheck;
 use super::{StatusSources, has_condition, set_condition};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -28,7 +30,10 @@ pub fn watch(sources: &StatusSources) -> watch::Receiver<Warnings> {
     let own_sender = sender.clone();
     clock::spawn(async move {
         let mut restic = ResticCheck::default();
+        let mut connection_table = TableCheck::default();
+
         loop {
+            publish(&own_sender, CONNECTION_TABLE_FULL, connection_table.problem().await);
             publish(&own_sender, RESTIC_MISSING, restic.problem(&cluster).await);
             publish(&own_sender, HANDOVER_FAILED, handover_failure.borrow().clone());
             publish(&own_sender, LARGE_PACKETS_DROPPED, describe_narrow_paths(&narrow_paths.borrow()));

@@ -20,6 +20,7 @@ mod sweeps;
 
 use crate::action::Report;
 use crate::desired::Desired;
+use crate::kernel::discarded::Deleter;
 use crate::kernel::monitor::Monitor;
 use crate::kernel::nft::Session;
 use crate::kernel::observe::Indexes;
@@ -164,6 +165,7 @@ struct Worker {
     netfilter: Requester,
     monitor: Monitor,
     nft: Session,
+    deleter: Deleter,
     indexes: Indexes,
     /// The cached kernel state.
     observed: Option<Observed>,
@@ -208,6 +210,7 @@ impl Worker {
             monitor: route.block_on(async { Monitor::open() }).map_err(OpenError::Netlink)?,
             routing: route,
             nft: Session::default(),
+            deleter: Deleter::start().map_err(OpenError::Netlink)?,
             indexes: Indexes::new(),
             observed: None,
             planner: Planner::default(),

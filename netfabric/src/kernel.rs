@@ -4,6 +4,7 @@
 pub(crate) mod address_changes;
 pub(crate) mod apply;
 pub(crate) mod conntrack;
+pub(crate) mod discarded;
 pub(crate) mod ethtool;
 pub(crate) mod firewalls;
 pub(crate) mod host;

@@ -78,6 +78,8 @@ pub fn is_routed_link(name: &str) -> bool {
 
 /// The link group of all skein interfaces ("sk"). Together with the name, it identifies an interface as ours.
 pub const LINK_GROUP: u32 = 0x736b;
+/// The link group of pods' interfaces that are down, and about to be deleted together.
+pub const DISCARDED_LINK_GROUP: u32 = 0x736b_0001;
 /// The protocol number that marks skein's routes and routing rules.
 pub const ROUTE_PROTOCOL: u8 = 0x53;
 /// The sysctl without which packets are not forwarded.

@@ -9,7 +9,7 @@ use crate::action::{Action, Condition, Failure, Plan, Report, Subject, Transacti
 use crate::desired::{Desired, LocalNode, NodeName};
 use crate::kernel::apply::{Applier, ApplyError, configure_sysctls, keep_half_closed_connections};
 use crate::kernel::observe::{ObserveError, observe};
-use crate::net::Ipv4Net;
+use crate::net::{Ipv4Net, LinkName};
 use crate::observed::{HostTraits, Observed, Route};
 use crate::plan::{Planner, plan, rules};
 use crate::table::{layout, script};
@@ -92,6 +92,8 @@ impl Worker {
 
         let observation = observation?;
         keep_half_closed_connections();
+        // An earlier agent may have left some.
+        self.deleter.request();
         self.indexes = observation.indexes;
         self.conditions = observation.conditions;
 
@@ -157,7 +159,15 @@ impl Worker {
                 continue;
             }
 
-            match self.apply_action(&step.action, desired, &report.node_port_addresses) {
+            let mut applier = self.applier(desired, &report.node_port_addresses);
+            let result = match &step.action {
+                Action::DeleteLink { link } if has_pod_left(link, observed, desired) => {
+                    applier.discard_link(link)
+                }
+                action => applier.apply(action),
+            };
+
+            match result {
                 Ok(()) => {
                     tracing::debug!(subject = %step.subject, action = ?step.action, "network changed");
                     observed.absorb(&step.action);
@@ -186,29 +196,32 @@ impl Worker {
     /// Runs a postponed deletion of connections. After a failure, the next pass finds them again.
     pub(super) fn sweep(&mut self, action: &Action, desired: &Desired) {
         let addresses = self.observed.as_ref().map(|observed| observed.node_port_addresses(desired));
-        if let Err(error) = self.apply_action(action, desired, &addresses.unwrap_or_default()) {
+        if let Err(error) = self.applier(desired, &addresses.unwrap_or_default()).apply(action) {
             tracing::warn!(%error, "network change failed");
             self.retry_backoff.trigger();
         }
     }
 
-    fn apply_action(
-        &mut self,
-        action: &Action,
-        desired: &Desired,
-        node_port_addresses: &BTreeSet<Ipv4Addr>,
-    ) -> Result<(), ApplyError> {
-        let mut applier = Applier {
+    fn applier<'a>(
+        &'a mut self,
+        desired: &'a Desired,
+        node_port_addresses: &'a BTreeSet<Ipv4Addr>,
+    ) -> Applier<'a> {
+        Applier {
             routing: &self.routing,
             netfilter: &self.netfilter,
             nft: &mut self.nft,
+            deleter: &self.deleter,
             indexes: &mut self.indexes,
             desired,
             node_port_addresses,
-        };
-
-        applier.apply(action)
+        }
     }
+}
+
+/// Whether an interface belongs to a pod that has no network any more, so that nobody sees it linger.
+fn has_pod_left(link: &LinkName, observed: &Observed, desired: &Desired) -> bool {
+    observed.pods.get(link).is_some_and(|end| desired.pods.iter().all(|pod| pod.netns != end.netns))
 }
 
 fn failure_report(subject: Subject, reason: String) -> Report {

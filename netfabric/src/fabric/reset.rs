@@ -24,6 +24,7 @@ impl Worker {
         let drill_error = crate::drill::remove().err().map(|error| error.to_string());
 
         let mut errors = self.remove_observed();
+        errors.extend(self.deleter.wait().err());
         errors.extend(table_removal.err().map(|error| error.to_string()));
         errors.extend(handover_removal.err().map(|error| error.to_string()));
         errors.extend(drill_error);

@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use super::conntrack::{self, FlowFilter, TranslatedConnection};
+use super::discarded::Deleter;
 use super::ethtool;
 use super::iptables;
 use super::nft::{NftError, Session};
@@ -21,7 +22,7 @@ use crate::action::Action;
 use crate::desired::{Desired, Protocol};
 use crate::docker;
 use crate::net::{HELD_LABEL_SUFFIX, Ipv4Net, LOOPBACK_LABEL, LinkName};
-use crate::observed::{Flow, Frontend, Route};
+use crate::observed::{Flow, Frontend, PodEnd, Route};
 use crate::table::script;
 
 /// Scripts of at least this many bytes run in a separate process.
@@ -79,6 +80,7 @@ pub struct Applier<'a> {
     pub routing: &'a Routing,
     pub netfilter: &'a Requester,
     pub nft: &'a mut Session,
+    pub deleter: &'a Deleter,
     pub indexes: &'a mut Indexes,
     pub desired: &'a Desired,
     pub node_port_addresses: &'a BTreeSet<Ipv4Addr>,
@@ -129,7 +131,7 @@ impl Applier<'_> {
             Action::AttachPod { link, end } => {
                 self.indexes.remove(link);
                 let netns_name = || end.netns.display().to_string();
-                pod::attach(self.routing, link, end)
+                self.attach_pod(link, end)
                     .map_err(|source| ApplyError::Attach { netns: netns_name(), source })?;
                 configure_sysctls(link);
                 Ok(())
@@ -180,6 +182,26 @@ impl Applier<'_> {
             }
             Action::PutRoute { .. } | Action::DeleteRoute { .. } => self.apply_route(action),
             _ => self.apply_neighbour_entry(action),
+        }
+    }
+
+    /// Like [`Action::DeleteLink`], but leaves the slow part to the [`Deleter`].
+    pub fn discard_link(&mut self, link: &LinkName) -> Result<(), ApplyError> {
+        self.indexes.remove(link);
+        let result = ignore_missing(links::discard_link(self.routing, link));
+        self.deleter.request();
+
+        self.with_context(format!("remove {link}"), result)
+    }
+
+    /// A discarded interface may still have the name of either end.
+    fn attach_pod(&self, link: &LinkName, end: &PodEnd) -> io::Result<()> {
+        match pod::attach(self.routing, link, end) {
+            Err(error) if error.raw_os_error() == Some(libc::EEXIST) => {
+                self.deleter.wait().map_err(io::Error::other)?;
+                pod::attach(self.routing, link, end)
+            }
+            result => result,
         }
     }
 
@@ -416,7 +438,7 @@ fn ignore_existing(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if error.raw_os_error() == Some(libc::EEXIST) { Ok(()) } else { Err(error) })
 }
 
-fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+pub(super) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     const ABSENT: [i32; 5] = [libc::ENODEV, libc::ENOENT, libc::ESRCH, libc::EADDRNOTAVAIL, libc::ENXIO];
     result.or_else(|error| {
         if error.raw_os_error().is_some_and(|code| ABSENT.contains(&code)) { Ok(()) } else { Err(error) }

@@ -19,7 +19,7 @@ use super::rtnl::routes::{self, RouteInfo};
 use super::rtnl::rules::RuleInfo;
 use super::rtnl::{Routing, addresses, neighbours};
 use super::socket::Requester;
-use super::{conntrack, ethtool, iptables, pod, wireguard};
+use super::{conntrack, discarded, ethtool, iptables, pod, wireguard};
 use crate::action::Condition;
 use crate::desired::{Desired, Protocol};
 use crate::firewall;
@@ -148,7 +148,7 @@ fn list_nft_items() -> Result<Vec<Value>, ObserveError> {
 
 fn observe_link(observed: &mut Observed, link: &LinkInfo) {
     let name = LinkName::foreign(link.name.clone());
-    if !name.is_ours() {
+    if !name.is_ours() || discarded::is_discarded(link) {
         return;
     }
 

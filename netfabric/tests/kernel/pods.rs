@@ -38,3 +38,32 @@ async fn outbound_traffic_is_masqueraded() {
     let greeting = node.pods[0].netns.tcp_greeting(&format!("{OUTSIDE_ADDRESS}:9000")).unwrap();
     assert_eq!(greeting, format!("outside {}", node.underlay()));
 }
+
+#[tokio::test]
+async fn departed_pods_lose_their_links_and_may_return_at_once() {
+    let mut world = World::running(1, 10).await;
+    // Its name is not ours, but its link group is that of the links that await their deletion.
+    world.nodes[0].netns.sh("ip link add theirs group 0x736b0001 type bridge");
+
+    for has_foreign_link in [true, false] {
+        let departed = world.nodes[0].pods.split_off(1);
+        assert!(world.pass(0).await.failures.is_empty());
+        assert!(!world.nodes[0].netns.sh("ip route").contains(&format!("{} ", departed[0].address)));
+
+        world.nodes[0].pods.extend(departed);
+        assert!(world.pass(0).await.failures.is_empty());
+
+        let node = &world.nodes[0];
+        assert!(node.pods[0].netns.can_ping(node.pods[9].address, 56));
+        if has_foreign_link {
+            node.netns.sh("ip link del theirs");
+        }
+    }
+
+    world.nodes[0].pods.truncate(1);
+    world.pass(0).await;
+    world.nodes[0]
+        .netns
+        .sh("timeout 20 sh -c 'until [ $(ip -o link | grep -c skp) = 1 ]; do sleep 0.05; done'");
+    assert_eq!(world.full_pass(0).await.changes, 0);
+}

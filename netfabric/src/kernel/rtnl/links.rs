@@ -13,7 +13,7 @@ use netlink_packet_route::link::{
 use rtnetlink::{Error, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan};
 
 use super::Routing;
-use crate::net::{LINK_GROUP, LinkName, Mac};
+use crate::net::{DISCARDED_LINK_GROUP, LINK_GROUP, LinkName, Mac};
 use crate::observed::PodEnd;
 
 /// An interface as the kernel lists it.
@@ -119,6 +119,18 @@ pub fn repair_link(routing: &Routing, index: u32, mac: Option<Mac>, mtu: Option<
 /// Removes an interface.
 pub fn delete_link(routing: &Routing, link: &LinkName) -> io::Result<()> {
     let selector = LinkUnspec::new_with_name(link.as_str()).build();
+    routing.execute(routing.handle.link().del_with_message(selector).execute())
+}
+
+/// Takes an interface down, which removes its routes and neighbors, and moves it to [`DISCARDED_LINK_GROUP`].
+pub fn discard_link(routing: &Routing, link: &LinkName) -> io::Result<()> {
+    let changes = LinkUnspec::new_with_name(link.as_str()).down().link_group(DISCARDED_LINK_GROUP);
+    routing.execute(routing.handle.link().set(changes.build()).execute())
+}
+
+/// Removes all interfaces of a link group, which takes about as long as removing one.
+pub fn delete_group(routing: &Routing, group: u32) -> io::Result<()> {
+    let selector = LinkMessageBuilder::<LinkUnspec>::new().link_group(group).build();
     routing.execute(routing.handle.link().del_with_message(selector).execute())
 }
 

@@ -1,4 +1,4 @@
-//! The pod worker, skein's kubelet: runs one task for each pod on this node ([`pod_task`]), which carries out
+//! The pod worker, skein's kubelet: runs one task for each unfinished pod on this node ([`pod_task`]), which carries out
 //! `agent_cores::pods::plan` and reports the pod's [`status`].
 //!
 //! The other submodules build the runtime's specs, and handle a pod's addresses, volumes, probes and leases.
@@ -54,12 +54,13 @@ use raft_store::{Entry, Revision, View};
 use runtime::ids::PodUid;
 use runtime::state::Event;
 use runtime::{Events, Runtime};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tracing::{Instrument, debug_span, info};
 
 use crate::pods::addresses::Addresses;
 use crate::pods::devices::Devices;
 use crate::pods::fencing::Fencing;
+use pod_task::{Ending, PodTask};
 use shared::Shared;
 use without_quorum::Situation;
 
@@ -88,6 +89,15 @@ struct Worker {
     /// Whether the store showed this node as unreachable at the last change that was applied.
     is_unreachable: bool,
     tasks: BTreeMap<PodUid, watch::Sender<Option<Object>>>,
+    /// The pods that have no task, because they have ended. Their next change starts one.
+    finished: BTreeSet<PodUid>,
+    ended_task_sender: mpsc::UnboundedSender<EndedTask>,
+}
+
+struct EndedTask {
+    uid: PodUid,
+    ending: Ending,
+    updates: watch::Receiver<Option<Object>>,
 }
 
 /// Runs the node's pods until the process ends.
@@ -96,18 +106,21 @@ pub async fn run(host: Arc<PodHost>, mut events: Events) {
     spawn(host.devices.clone().scan());
 
     let shared = Arc::new(Shared::new(host.cluster.config.max_pod_starts));
+    let (ended_task_sender, ended_tasks) = mpsc::unbounded_channel();
     let worker = Worker {
         cluster: host.cluster.clone(),
         host: host.clone(),
         shared: shared.clone(),
         is_unreachable: true,
         tasks: BTreeMap::new(),
+        finished: BTreeSet::new(),
+        ended_task_sender,
     };
 
     let mut fencing = host.fencing.state.subscribe();
     let mut devices = host.devices.subscribe();
     let mut shutdown = host.lifecycle.shutdown.subscribe();
-    let mut worker_loop = pin!(worker.run());
+    let mut worker_loop = pin!(worker.run(ended_tasks));
     loop {
         tokio::select! {
             event = events.recv() => match event {
@@ -123,8 +136,8 @@ pub async fn run(host: Arc<PodHost>, mut events: Events) {
 }
 
 impl Worker {
-    /// Keeps one task for each pod, until the store stops.
-    async fn run(mut self) {
+    /// Keeps one task for each pod that needs one, until the store stops.
+    async fn run(mut self, mut ended_tasks: mpsc::UnboundedReceiver<EndedTask>) {
         let mut changes = self.cluster.store.subscribe().kinds(&[Pod::KIND]).key(self.node_key());
         self.wait_for_quorum().await;
 
@@ -137,8 +150,14 @@ impl Worker {
             spawn(pressure::run(self.cluster.clone(), self.host.runtime.clone(), self.shared.clone()));
         }
 
-        while changes.changed().await.is_ok() {
-            applied_revision = self.apply_changes_since(&changes.view(), applied_revision);
+        loop {
+            tokio::select! {
+                Some(task) = ended_tasks.recv() => self.end_task(task),
+                changed = changes.changed() => match changed {
+                    Ok(()) => applied_revision = self.apply_changes_since(&changes.view(), applied_revision),
+                    Err(_) => return,
+                },
+            }
         }
     }
 
@@ -240,8 +259,9 @@ impl Worker {
 
     /// Gives each wanted pod to its task. The other tasks remove their pods.
     fn distribute_pods(&mut self, view: &View, desired_pods: BTreeMap<PodUid, Object>) {
+        let known_uids = self.tasks.keys().chain(&self.finished);
         let stale_uids: Vec<PodUid> =
-            self.tasks.keys().filter(|uid| !desired_pods.contains_key(uid)).cloned().collect();
+            known_uids.filter(|uid| !desired_pods.contains_key(uid)).cloned().collect();
         // Without the history, any of them may have been deleted while this node was unreachable.
         for uid in stale_uids {
             self.mark_replaced(&uid, self.last_known_pod(&uid));
@@ -315,7 +335,7 @@ impl Worker {
     }
 
     fn last_known_pod(&self, uid: &PodUid) -> Option<Object> {
-        self.tasks.get(uid).filter(|task| !task.is_closed())?.borrow().clone()
+        self.tasks.get(uid)?.borrow().clone()
     }
 
     /// Grants a graceful stop to a pod that was given up during a partition. A fenced pod gets none: its replacement may be running.
@@ -328,31 +348,51 @@ impl Worker {
     }
 
     fn update_task(&mut self, uid: PodUid, pod: Option<Object>) {
-        self.tasks.retain(|_, sender| !sender.is_closed());
         if let Some(sender) = self.tasks.get(&uid) {
             sender.send_replace(pod);
             return;
         }
 
-        let (sender, receiver) = watch::channel(pod);
+        if !self.finished.remove(&uid) {
+            info!(pod = %uid.as_str(), "starting the pod's task");
+        }
+
+        let (sender, updates) = watch::channel(pod);
+        self.start_task(uid.clone(), updates);
+        self.tasks.insert(uid, sender);
+    }
+
+    fn start_task(&self, uid: PodUid, updates: watch::Receiver<Option<Object>>) {
         // The task adds the name, which a pod that was found in the runtime may not have yet.
         let span = debug_span!("pod", name = tracing::field::Empty, uid = %uid.as_str());
-        let task = span.in_scope(|| {
-            pod_task::PodTask::new(self.host.clone(), uid.clone(), receiver, self.shared.clone())
-        });
+        let task =
+            span.in_scope(|| PodTask::new(self.host.clone(), uid.clone(), updates, self.shared.clone()));
 
-        let shared = self.shared.clone();
-        let addresses = self.host.addresses.clone();
-        let task_uid = uid.clone();
-        info!(pod = %uid.as_str(), "starting the pod's task");
+        let ended_task_sender = self.ended_task_sender.clone();
         spawn(async move {
-            task.run().instrument(span).await;
-            // The address may have been restored for a pod that never started again.
-            addresses.release(task_uid.as_str());
-            shared.forget(&task_uid);
+            let (ending, updates) = task.run().instrument(span).await;
+            // The worker ends only with the process.
+            let _ = ended_task_sender.send(EndedTask { uid, ending, updates });
         });
+    }
 
-        self.tasks.insert(uid, sender);
+    fn end_task(&mut self, EndedTask { uid, ending, updates }: EndedTask) {
+        // A change has overtaken this message.
+        if updates.has_changed().unwrap_or(false) {
+            self.start_task(uid, updates);
+            return;
+        }
+
+        self.tasks.remove(&uid);
+        self.shared.forget(&uid);
+
+        match ending {
+            // The address may have been restored for a pod that never started again.
+            Ending::Gone => self.host.addresses.release(uid.as_str()),
+            Ending::Finished => {
+                self.finished.insert(uid);
+            }
+        }
     }
 }
 

@@ -7,6 +7,7 @@ pub mod diagnostics;
 pub mod doctor;
 pub mod drain;
 pub mod drills;
+mod finished_pods;
 pub mod host_setup;
 pub mod kubelet;
 pub mod members;

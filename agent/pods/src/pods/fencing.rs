@@ -73,6 +73,8 @@ pub async fn run(cluster: Arc<Cluster>, runtime: Arc<Runtime>, fencing: Arc<Fenc
 
         // While the guard fails, the record stays outdated; that is retried at the interval.
         let is_outdated = driver.leases.is_outdated(&view, can_guard) && driver.guard_error.is_none();
+        drop(view);
+
         let is_due = clock::millis() >= renewal_due_ms
             && (!driver.leases.deadlines().is_empty() || driver.guard_error.is_some());
         if is_outdated || is_due || (is_stopping && driver.leases.is_armed()) {

@@ -57,8 +57,26 @@ use stopping::{Stops, Turn};
 
 /// The longest delay before a failed action is retried.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// A finished pod keeps its task for this long, because its Job or its client usually changes it once more.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const DEADLINE_MESSAGE: &str = "Pod was active on the node longer than the specified deadline";
+
+/// Why a pod's task has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ending {
+    /// The pod has neither an object nor anything on this node.
+    Gone,
+    /// The pod has ended, and needs a task again only when its object changes.
+    Finished,
+}
+
+/// What has ended a wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum WakeReason {
+    Change,
+    Timeout,
+}
 
 /// Drives one pod.
 pub struct PodTask {
@@ -139,6 +157,7 @@ impl PodTask {
         let limit_violations = enforcement::watch(&host.cluster.config, &host.runtime, &uid, pod.clone());
         let (start_ended, ended_starts) = mpsc::unbounded_channel();
         let tokens = PodTokens::start(&host, &uid, pod.clone(), wake.clone());
+        let thaw_count = host.fencing.state.borrow().thaws.get(uid.as_str()).copied().unwrap_or(0);
 
         PodTask {
             lookups: Lookups::new(host.clone(), tokens.reader()),
@@ -156,7 +175,7 @@ impl PodTask {
             shared,
             is_saved: false,
             deletion_seen_at: None,
-            thaw_count: 0,
+            thaw_count,
             logged_failures: BTreeMap::new(),
             last_pod: None,
             waiting: BTreeMap::new(),
@@ -188,7 +207,8 @@ impl PodTask {
         }
     }
 
-    pub async fn run(mut self) {
+    /// Also returns the receiver, which tells whether the pod has changed since the task last read it.
+    pub async fn run(mut self) -> (Ending, watch::Receiver<Option<Object>>) {
         let initial_state = self.host.runtime.pod(&self.uid).await;
         self.attached = is_already_attached(initial_state.as_ref());
         if !self.attached {
@@ -200,11 +220,15 @@ impl PodTask {
         }
         self.subscribe();
 
-        while self.sync_once().await.is_continue() {}
+        loop {
+            if let ControlFlow::Break(ending) = self.sync_once().await {
+                return (ending, self.pod);
+            }
+        }
     }
 
-    /// Observes the pod, reports its status, and takes one step or waits. Breaks once the pod is gone.
-    async fn sync_once(&mut self) -> ControlFlow<()> {
+    /// Observes the pod, reports its status, and takes one step or waits.
+    async fn sync_once(&mut self) -> ControlFlow<Ending> {
         while let Ok(start_result) = self.start_result_receiver.try_recv() {
             self.finish_start(*start_result).await;
         }
@@ -262,7 +286,12 @@ impl PodTask {
 
         match step {
             Step::Wait { .. } if pod.is_none() && !facts.exists_in_runtime && self.starts.is_idle() => {
-                return ControlFlow::Break(());
+                return ControlFlow::Break(Ending::Gone);
+            }
+            Step::Wait { until: None } if self.is_finished(pod, &facts) => {
+                if self.wait_for_change(IDLE_TIMEOUT).await == WakeReason::Timeout {
+                    return ControlFlow::Break(Ending::Finished);
+                }
             }
             Step::Wait { until } => self.wait_until(until.into_iter().chain(deadline).min()).await,
             Step::Stop { .. } => self.wait_until(deadline).await,
@@ -272,6 +301,15 @@ impl PodTask {
             }
         }
         ControlFlow::Continue(())
+    }
+
+    /// Whether a pod that waits has nothing left to do. A new task then continues as it would after the agent's restart.
+    fn is_finished(&self, pod: Option<&Object>, facts: &ObservedPod) -> bool {
+        let has_ended = pod.is_some_and(|pod| Pod::of(pod).has_ended() && !pod.is_deleting());
+        let is_idle = facts.activities.is_empty() && self.starts.is_idle() && !self.needs_retry;
+
+        // Without a quorum, its last status has not been written.
+        has_ended && is_idle && self.shared.is_confirmed()
     }
 
     fn observe_pod(&self, pod: Option<&Object>, state: Option<&PodState>) -> ObservedPod {
@@ -411,7 +449,8 @@ impl PodTask {
     /// A frozen pod is neither probed nor restarted. Once it is replaced, it is killed without running again.
     async fn sync_frozen_pod(&mut self, pod: Option<&Object>) {
         if pod.is_some_and(|pod| !control::fencing::is_force_deleted(pod)) {
-            return self.wait_for_change(MAX_RETRY_DELAY).await;
+            self.wait_for_change(MAX_RETRY_DELAY).await;
+            return;
         }
 
         info!(pod = %self.display_name(), "killing a frozen pod that has been replaced");
@@ -532,7 +571,7 @@ impl PodTask {
         self.wait_for_change(if self.needs_retry { wait.min(MAX_RETRY_DELAY) } else { wait }).await;
     }
 
-    async fn wait_for_change(&mut self, timeout: Duration) {
+    async fn wait_for_change(&mut self, timeout: Duration) -> WakeReason {
         self.subscribe();
 
         tokio::select! {
@@ -544,8 +583,10 @@ impl PodTask {
             () = self.wake.notified() => self.starts.retry_now(),
             Some(result) = self.start_result_receiver.recv() => self.finish_start(*result).await,
             Some(result) = self.probe_result_receiver.recv() => self.probe_results.push(result),
-            () = tokio::time::sleep(timeout) => {}
+            () = tokio::time::sleep(timeout) => return WakeReason::Timeout,
         }
+
+        WakeReason::Change
     }
 
     /// Namespace and name, as far as they are known.

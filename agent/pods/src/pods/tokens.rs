@@ -216,6 +216,8 @@ async fn keep_fresh(
         let mut state = sender.borrow().clone();
         let account = view.get(key.as_bytes()).and_then(shared_object);
         let has_all = refresh(&keyring, &view, &pod, account.as_deref(), &mut state).await;
+        drop(view);
+
         let is_overdue = clock::millis() - started_ms >= START_WAIT_MS;
         state.is_settled |= has_all || is_overdue;
 

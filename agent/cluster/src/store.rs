@@ -39,8 +39,8 @@ use crate::clock;
 use crate::mesh::Mesh;
 use deadline::Deadline;
 pub use decode::{
-    decode_object, get, get_json, get_shared, list, list_shared, read_json, read_object, read_unversioned,
-    shared_object,
+    decode_object, get, get_json, get_shared, list, list_mentioning, list_shared, read_json, read_object,
+    read_unversioned, shared_object,
 };
 pub use durable_marker::DurableMarker;
 use forward::Forwarder;

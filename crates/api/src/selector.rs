@@ -262,6 +262,12 @@ impl FieldSelector {
         self.0.iter().find(|term| term.equal && term.pointer == pointer).map(|term| term.value.as_str())
     }
 
+    /// Whether a term rules out this value of a field.
+    pub fn excludes(&self, field: &str, value: &str) -> bool {
+        let is_about_field = |term: &FieldTerm| term.pointer.split('/').skip(1).eq(field.split('.'));
+        self.0.iter().any(|term| !term.equal && term.value == value && is_about_field(term))
+    }
+
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -30,6 +30,17 @@ pub fn find<'a>(
     }
 }
 
+/// A text that is in the stored form of every pod that [`find`] could return for this reference.
+pub fn stored_text(reference: &str) -> &str {
+    /// An ID is the UID without its hyphens, of which the first follows this many digits.
+    const FIRST_GROUP_LENGTH: usize = 8;
+
+    let reference = reference.strip_prefix('/').unwrap_or(reference);
+    let may_be_id = reference.bytes().all(|byte| byte.is_ascii_hexdigit());
+
+    if may_be_id { &reference[..reference.len().min(FIRST_GROUP_LENGTH)] } else { reference }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -51,5 +62,17 @@ mod tests {
 
         assert_eq!(uid("web"), Ok(None));
         assert!(uid("ab").unwrap_err().contains("ambiguous"));
+    }
+
+    #[test]
+    fn stored_form_contains_the_text_for_each_name_and_id() {
+        let uid = "0123abcd-4567-89ef-0123-456789abcdef";
+        let pod = json!({"metadata": {"name": "deadbeef00", "uid": uid}});
+        let id = containers::id(&pod);
+
+        for reference in ["deadbeef00", "/deadbeef00", &id[..2], &id[..12], &id] {
+            assert_eq!(find([&pod].into_iter(), reference), Ok(Some(&pod)));
+            assert!(pod.to_string().contains(stored_text(reference)), "{reference}");
+        }
     }
 }

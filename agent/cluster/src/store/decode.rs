@@ -73,6 +73,15 @@ pub fn list_shared(view: &View, kind: &Kind, namespace: Option<&str>) -> Vec<Arc
     view.prefix(keys::prefix(kind, namespace).as_bytes(), None).filter_map(shared_object).collect()
 }
 
+/// Like [`list_shared`], for the objects whose stored form contains `text`. The others are not decoded.
+pub fn list_mentioning(view: &View, kind: &Kind, namespace: Option<&str>, text: &str) -> Vec<Arc<Object>> {
+    let finder = memchr::memmem::Finder::new(text);
+    let prefix = keys::prefix(kind, namespace);
+
+    let entries = view.prefix(prefix.as_bytes(), None);
+    entries.filter(|entry| finder.find(entry.value()).is_some()).filter_map(shared_object).collect()
+}
+
 fn log_undecodable(entry: &Entry, error: &serde_json::Error) {
     static LOGGED: Mutex<LoggedKeys> = Mutex::new(LoggedKeys(BTreeMap::new()));
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use agent_cluster::store::TransactionBuilder;
+use agent_cluster::store::{TransactionBuilder, list_mentioning};
 use api::Object;
 use api::containers::{CONTAINER, NAME, names};
 use api::errors::ApiError;
@@ -14,8 +14,7 @@ use api::typed::Pod;
 use control::features;
 use docker_compat::ports::{self, OpenPorts};
 use raft_store::View;
-
-use super::guards::list_shared;
+use serde_json::Value;
 
 const LOCK_COUNT: u16 = 64;
 
@@ -55,9 +54,9 @@ pub fn claim_name(view: &View, namespace: &str, pod: &Object) -> Result<Locks, A
 
     let is_rival =
         |other_pod: &Object| names::display_name(&other_pod.0) == name && other_pod.uid() != pod.uid();
-    if let Some(other_pod) =
-        list_shared(view, Pod::KIND, Some(namespace)).iter().find(|other_pod| is_rival(other_pod))
-    {
+    let candidates = list_mentioning(view, Pod::KIND, Some(namespace), &Value::from(name).to_string());
+
+    if let Some(other_pod) = candidates.iter().find(|other_pod| is_rival(other_pod)) {
         let nodes = [other_pod, pod].map(|pod| Pod::of(pod).spec().node_name());
         if !nodes.contains(&"") && nodes[0] != nodes[1] {
             let message = format!(
@@ -106,7 +105,7 @@ pub fn claim_name_and_ports(
 
     if !open_ports.is_empty() {
         let node = Pod::of(pod).spec().node_name();
-        let pods = list_shared(view, Pod::KIND, None);
+        let pods = list_mentioning(view, Pod::KIND, None, "\"hostPort\":");
         let may_share_node = |other: &str| node.is_empty() || other.is_empty() || other == node;
         let neighbours = pods.iter().filter(|other| may_share_node(Pod::of(other).spec().node_name()));
         let used_ports = neighbours.flat_map(|other| ports::host_ports(other)).collect();

@@ -27,10 +27,10 @@ pub fn held_records(view: &View) -> impl Iterator<Item = Object> {
 /// The objects of a kind whose stored form contains `text`. The others are not decoded.
 pub(super) fn objects_mentioning(view: &View, kind: &Kind, text: &str) -> Vec<Object> {
     let prefix = keys::prefix(kind, None);
+    let finder = memchr::memmem::Finder::new(text);
+
     let entries = view.prefix(prefix.as_bytes(), None);
-    let entries = entries
-        .filter(|entry| str::from_utf8(entry.value()).is_ok_and(|stored_text| stored_text.contains(text)));
-    entries.filter_map(read_unversioned).collect()
+    entries.filter(|entry| finder.find(entry.value()).is_some()).filter_map(read_unversioned).collect()
 }
 
 /// The pods of all namespaces that are containers.

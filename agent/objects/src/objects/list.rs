@@ -26,7 +26,7 @@ pub struct Selection {
 impl Selection {
     /// The object of an entry, if it is selected. Its fields are not compared yet if it still needs [`Model::convert`].
     pub fn read(&self, entry: &Entry) -> Result<Option<Object>, ApiError> {
-        if self.lacks_required_text(entry.value()) {
+        if self.cannot_match(entry.value()) {
             return Ok(None);
         }
 
@@ -34,9 +34,15 @@ impl Selection {
     }
 
     /// Whether a stored object cannot match the field selector, which is far cheaper to find out than to decode it.
-    fn lacks_required_text(&self, stored: &[u8]) -> bool {
+    fn cannot_match(&self, stored: &[u8]) -> bool {
         if self.fields.is_empty() || !verbatim::is_stored_form(self.model.kind) {
             return false;
+        }
+
+        let is_in_excluded_phase =
+            verbatim::phase(stored).is_some_and(|phase| self.fields.excludes("status.phase", phase));
+        if is_in_excluded_phase {
+            return true;
         }
 
         let values = TEXT_FIELDS.iter().filter_map(|field| self.fields.required_value(field));
@@ -306,7 +312,7 @@ mod tests {
                 fields: FieldSelector::parse(kind, text).unwrap(),
                 cipher: Cipher::default(),
             };
-            assert_eq!(selection.lacks_required_text(&pod.to_vec()), is_excluded, "{text}");
+            assert_eq!(selection.cannot_match(&pod.to_vec()), is_excluded, "{text}");
             assert_eq!(selection.matches(&pod), !is_excluded, "{text}");
         }
     }

@@ -17,6 +17,19 @@ pub fn is_stored_form(kind: &Kind) -> bool {
         && !agent_cluster::keyring::data_keys::is_encrypted(kind)
 }
 
+/// The `status.phase` of a pod, a claim or another object of a built-in kind, if it has one.
+///
+/// `status` is the last member, and no key after its `phase` is chosen by a user.
+pub fn phase(stored: &[u8]) -> Option<&str> {
+    const STATUS: &[u8] = b"\"status\":{";
+    const PHASE: &[u8] = b"\"phase\":\"";
+
+    let status = &stored[memchr::memmem::rfind(stored, STATUS)?..];
+    let value = &status[memchr::memmem::rfind(status, PHASE)? + PHASE.len()..];
+
+    str::from_utf8(&value[..memchr::memchr(b'"', value)?]).ok()
+}
+
 /// The text of a stored object, split into `"key":value` members.
 pub struct Verbatim<'a> {
     top: Vec<&'a [u8]>,
@@ -178,6 +191,20 @@ mod tests {
                 assert_eq!(String::from_utf8(out).unwrap(), expected.to_string());
             }
         }
+    }
+
+    #[test]
+    fn phase_is_that_of_the_status() {
+        let stored = |status: Value| {
+            let labels = serde_json::json!({"phase": "Failed", "status": "{"});
+            serde_json::json!({"metadata": {"labels": labels}, "status": status}).to_string()
+        };
+        let running =
+            serde_json::json!({"message": "\"phase\":\"Failed\"", "phase": "Running", "reason": "phase"});
+
+        assert_eq!(phase(stored(running).as_bytes()), Some("Running"));
+        assert_eq!(phase(stored(serde_json::json!({})).as_bytes()), None);
+        assert_eq!(phase(stored(Value::Null).as_bytes()), None);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use agent_cluster::clock;
-use agent_cluster::store::list_shared;
+use agent_cluster::store::list_mentioning;
 use agent_objects::objects::delete::DeleteOptions;
 use agent_objects::objects::{Target, state_conflict};
 use api::Object;
@@ -11,14 +11,23 @@ use api::containers::{self, CONTAINER, REMOVE};
 use api::errors::ApiError;
 use api::typed::Pod;
 use docker_compat::filters::Filters;
-use docker_compat::labels;
 use docker_compat::progress::{Status, is_current, status_of};
+use docker_compat::{labels, lookup};
 use raft_store::View;
 
 use super::{Context, Pruned, Scope, volumes};
 
 pub fn list(cx: Context<'_>, view: &View) -> Vec<Arc<Object>> {
-    let mut pods = list_shared(view, Pod::KIND, Some(cx.namespace));
+    mentioning(cx, view, CONTAINER)
+}
+
+/// Includes every container that has this name, or an ID that starts with it, and decodes few others.
+pub fn candidates(cx: Context<'_>, view: &View, name_or_id: &str) -> Vec<Arc<Object>> {
+    mentioning(cx, view, lookup::stored_text(name_or_id))
+}
+
+fn mentioning(cx: Context<'_>, view: &View, text: &str) -> Vec<Arc<Object>> {
+    let mut pods = list_mentioning(view, Pod::KIND, Some(cx.namespace), text);
     pods.retain(|pod| pod.annotation_is_true(CONTAINER));
 
     if let Scope::Node(node) = cx.scope {

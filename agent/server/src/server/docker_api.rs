@@ -174,7 +174,7 @@ impl Call {
     }
 
     async fn container(&self, name_or_id: &str) -> Outcome<Object> {
-        let pods = self.containers(&self.view().await?);
+        let pods = docker::containers::candidates(self.context(), &self.view().await?, name_or_id);
         let matching_pod =
             docker_compat::lookup::find(pods.iter().map(|pod| &pod.0), name_or_id).map_err(invalid)?;
         matching_pod

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent_cluster::clock;
-use agent_cluster::store::get_shared;
+use agent_cluster::store::{get_shared, list_mentioning};
 use agent_disks::volumes::jobs::Resolve;
 use agent_disks::volumes::run_query_job;
 use agent_objects::access::{Attributes, Caller};
@@ -223,7 +223,7 @@ impl ContainerApi<'_> {
     }
 
     fn find_container(&self, view: &View, name_or_id: &str) -> Result<Object, String> {
-        let pods = list_shared(view, Pod::KIND, Some(self.namespace));
+        let pods = list_mentioning(view, Pod::KIND, Some(self.namespace), lookup::stored_text(name_or_id));
         let matching_pod =
             lookup::find(pods.iter().map(|pod| &pod.0), name_or_id)?.map(|pod| Object(pod.clone()));
         let matching_pod = matching_pod.filter(|pod| self.context().may("get", Pod::KIND, pod.name()));

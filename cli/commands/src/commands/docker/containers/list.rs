@@ -24,6 +24,7 @@ use crate::commands::{CommandError, pods};
 use crate::output;
 
 const DEFAULT_TABLE_FORMAT: &str = r"table {{.ID}}\t{{.Image}}\t{{.Command}}\t{{.RunningFor}}\t{{.Status}}\t{{.Ports}}\t{{.Names}}\t{{.Node}}";
+const UNFINISHED_PODS: &str = "?fieldSelector=status.phase!%3DSucceeded,status.phase!%3DFailed";
 
 #[derive(Debug, Args)]
 pub struct Ps {
@@ -68,7 +69,11 @@ impl Ps {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let client = &client.with_local_fallback();
         let namespace = (!self.all_namespaces).then_some(self.namespace.as_str());
-        let list = client.get(&resources::kind("pods")?.path(namespace)).await?;
+        let filters_by_status = self.filter.iter().any(|filter| filter.starts_with("status="));
+        let shows_stopped = self.all || self.latest || self.last.is_some() || filters_by_status;
+
+        let query = if shows_stopped { "" } else { UNFINISHED_PODS };
+        let list = client.get(&format!("{}{query}", resources::kind("pods")?.path(namespace))).await?;
         let now = portable::clock::wall();
 
         let mut pods: Vec<&Value> = list["items"].as_array().into_iter().flatten().collect();
@@ -127,8 +132,7 @@ impl Ps {
         });
 
         let mut rows: Vec<Value> = rows.collect();
-        let filters_by_status = self.filter.iter().any(|filter| filter.starts_with("status="));
-        if !self.all && !self.latest && self.last.is_none() && !filters_by_status {
+        if !shows_stopped {
             rows.retain(|row| !matches!(row["State"].as_str(), Some("exited" | "created")));
         }
 

@@ -123,4 +123,4 @@ pub use members::Members;
 pub use replica::Replica;
 pub use state::{Change, Entry};
 pub use version::{Supported, Version};
-pub use view::{Compacted, View};
+pub use view::{Compacted, View, WeakView};

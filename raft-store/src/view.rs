@@ -2,7 +2,7 @@
 //! whether a view is recent enough for a linearizable read.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use crate::ids::{Epoch, Revision, SessionId};
 use crate::members::Members;
@@ -10,9 +10,21 @@ pub use crate::state::history::Compacted;
 use crate::state::{Change, Entry, State};
 use crate::version::Version;
 
-/// An immutable view of the store. Cloning copies a pointer. It can be read from any thread and kept indefinitely.
+/// An immutable view of the store. Cloning copies a pointer. It can be read from any thread and kept indefinitely,
+/// but it keeps its state and that state's whole history in memory.
 #[derive(Clone)]
 pub struct View(Arc<State>);
+
+/// Tells whether a [`View`] is still in use, without keeping its contents in memory.
+#[derive(Debug, Clone)]
+pub struct WeakView(Weak<State>);
+
+impl WeakView {
+    /// Whether any clone of the view remains.
+    pub fn is_held(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+}
 
 impl From<State> for View {
     fn from(state: State) -> View {
@@ -27,6 +39,11 @@ impl View {
 
     pub(crate) fn state(&self) -> &State {
         &self.0
+    }
+
+    /// A handle that outlives this view and its clones.
+    pub fn downgrade(&self) -> WeakView {
+        WeakView(Arc::downgrade(&self.0))
     }
 
     /// The newest revision in it.

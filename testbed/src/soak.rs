@@ -63,7 +63,7 @@ pub enum SoakError {
     Formation(String),
     #[error("the operation {operation} failed on {node}:\n{output}")]
     Operation { operation: &'static str, node: String, output: String },
-    #[error("the census of {node} has no {resource}; it needs skein 0.4.0 or later")]
+    #[error("the census of {node} has no {resource}; it needs skein 0.5.0 or later")]
     IncompleteCensus { node: String, resource: &'static str },
     #[error("{0} rounds failed: see the errors above")]
     FailedRounds(usize),

@@ -11,6 +11,7 @@ mod durable_marker;
 mod forward;
 pub mod full_disks;
 pub mod object_cache;
+mod old_views;
 pub mod own_disk;
 mod prefix_changes;
 pub mod protocol;
@@ -119,6 +120,7 @@ struct Inner {
     requests: tokio::sync::mpsc::UnboundedSender<ReplicaRequest>,
     views: watch::Receiver<View>,
     objects: watch::Receiver<View>,
+    old_views: old_views::OldViews,
     subscriptions: Subscriptions,
     serving: watch::Receiver<Serving>,
     durable_index: Arc<AtomicU64>,
@@ -146,6 +148,7 @@ impl Store {
             requests: running.requests,
             views: running.views,
             objects: running.objects,
+            old_views: running.old_views,
             subscriptions: running.subscriptions,
             serving: running.serving,
             durable_index: running.durable_index,
@@ -165,6 +168,11 @@ impl Store {
     /// The newest local state. While the disk is full or hangs, it is ahead of [`Store::durable_index`].
     pub fn view(&self) -> View {
         self.0.views.borrow().clone()
+    }
+
+    /// How long ago the oldest view that some task still holds was replaced. `None` if only the newest is held.
+    pub fn oldest_view_age_ms(&self) -> Option<u64> {
+        self.0.old_views.oldest_age_ms(clock::millis())
     }
 
     /// The last applied entry that is on this node's disk.

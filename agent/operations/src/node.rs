@@ -146,6 +146,7 @@ pub async fn run(sources: StatusSources, mut disk_state: watch::Receiver<DiskSta
             }
         }
 
+        drop(view);
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             _ = conditions.changed() => {}

@@ -33,14 +33,19 @@ const RETAINED: &[(Kind, &str, u64)] = &[
 ];
 
 /// What those rules limit by number instead of by age. The history has 1,000 entries and a summary.
-const LIMITED: &[(Kind, &str, u64)] =
-    &[(Kind::StoreKeys, "history/", 1001), (Kind::StoreKeys, "removed/", 1000)];
+const LIMITED: &[(Kind, &str, u64)] = &[
+    (Kind::StoreKeys, "history/", 1001),
+    (Kind::StoreKeys, "removed/", 1000),
+    // Work in progress may use a view of the store for this long. A task that waits must hold none.
+    (Kind::OldViewSeconds, "", 10),
+];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     HeapBytes,
     DiskBytes,
     Tasks,
+    OldViewSeconds,
     Threads,
     Descriptors,
     Processes,
@@ -55,10 +60,11 @@ pub enum Kind {
     MetricSeries,
 }
 
-const KINDS: [(Kind, &str); 15] = [
+const KINDS: [(Kind, &str); 16] = [
     (Kind::HeapBytes, "heap bytes"),
     (Kind::DiskBytes, "disk bytes"),
     (Kind::Tasks, "tasks"),
+    (Kind::OldViewSeconds, "age of the oldest view"),
     (Kind::Threads, "threads"),
     (Kind::Descriptors, "descriptors"),
     (Kind::Processes, "processes"),
@@ -171,6 +177,7 @@ impl Census {
         let kind = match name {
             "skein_census_heap_bytes" => Kind::HeapBytes,
             "skein_census_tasks" => Kind::Tasks,
+            "skein_census_oldest_view_age_seconds" => Kind::OldViewSeconds,
             "skein_census_store_keys" => Kind::StoreKeys,
             _ => return,
         };

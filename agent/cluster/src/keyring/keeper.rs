@@ -241,6 +241,7 @@ pub async fn publish(keyring: KeyAccess) {
                 tracing::debug!(%error, "this node's sealing key is not on the member list yet");
             }
         }
+        drop(view);
 
         // Retries after the timeout even if nothing changes.
         if let Ok(Err(_)) = tokio::time::timeout(timing::LEADER_REQUEST_TIMEOUT, changes.changed()).await {

@@ -20,6 +20,7 @@ use tokio::sync::{oneshot, watch};
 use tracing::{error, info, warn};
 
 use super::driver_backlog::DriverBacklog;
+use super::old_views::OldViews;
 use super::own_disk::{JobTimer, OwnDiskFault};
 use super::serving::{self, History, Progress, Serving};
 use super::subscriptions::{Dispatcher, Subscriptions};
@@ -92,6 +93,7 @@ pub struct Running {
     pub views: watch::Receiver<View>,
     /// Like `views`, but not notified of keys that no driver reads.
     pub objects: watch::Receiver<View>,
+    pub old_views: OldViews,
     pub subscriptions: Subscriptions,
     /// Whether local reads are served.
     pub serving: watch::Receiver<Serving>,
@@ -133,12 +135,14 @@ pub fn start(
 
     let dispatcher = Dispatcher::new(&replica.view());
     let subscriptions = dispatcher.subscriptions(views.clone());
+    let old_views = OldViews::default();
 
     let driver = ReplicaDriver {
         replica,
         disk_jobs,
         views: view_sender,
         objects: object_sender,
+        old_views: old_views.clone(),
         dispatcher,
         serving: serving_sender,
         durable_index: durable_index.clone(),
@@ -167,6 +171,7 @@ pub fn start(
         requests,
         views,
         objects,
+        old_views,
         subscriptions,
         serving,
         durable_index,
@@ -212,6 +217,7 @@ struct ReplicaDriver {
     disk_jobs: Sender<DiskJob<FileDisk>>,
     views: watch::Sender<View>,
     objects: watch::Sender<View>,
+    old_views: OldViews,
     dispatcher: Dispatcher,
     serving: watch::Sender<Serving>,
     durable_index: Arc<AtomicU64>,
@@ -550,8 +556,16 @@ impl ReplicaDriver {
         drop(drivers_view);
 
         if has_object_changed || has_membership_changed || self.driver_backlog.is_overdue(now) {
-            self.driver_backlog = DriverBacklog::default();
-            self.objects.send_replace(view.clone());
+            self.replace_drivers_view(view.clone());
+        }
+    }
+
+    fn replace_drivers_view(&mut self, view: View) {
+        self.driver_backlog = DriverBacklog::default();
+
+        let old_view = self.objects.send_replace(view);
+        if old_view.applied() < self.views.borrow().applied() {
+            self.old_views.add(&old_view, clock::millis());
         }
     }
 
@@ -560,8 +574,7 @@ impl ReplicaDriver {
         self.dispatcher.tick(now);
         if self.driver_backlog.is_overdue(now) {
             self.publish_if_newer();
-            self.driver_backlog = DriverBacklog::default();
-            self.objects.send_replace(self.replica.newest_view());
+            self.replace_drivers_view(self.replica.newest_view());
         }
     }
 
@@ -578,7 +591,12 @@ impl ReplicaDriver {
             self.marker.clear();
         }
 
-        self.views.send_replace(view.clone());
+        let old_view = self.views.send_replace(view.clone());
+        // The drivers' view counts as old only once it is replaced too.
+        if old_view.applied() > self.objects.borrow().applied() {
+            self.old_views.add(&old_view, clock::millis());
+        }
+
         self.dispatcher.dispatch(&view, clock::millis());
         self.notify_drivers(&view);
     }

@@ -137,6 +137,7 @@ pub async fn lead(store: &Store, network: &ClusterNetwork, epoch: Epoch) {
             info!(phase = ?next.phase, "encryption: every node has confirmed, so the next phase begins");
         }
 
+        drop(view);
         if changes.changed().await.is_err() {
             return;
         }

@@ -23,6 +23,7 @@ pub async fn run(store: &Store, epoch: Epoch) {
         if is_due {
             is_due = !try_raise(store, epoch, &view).await;
         }
+        drop(view);
 
         // A failed attempt is retried even if nothing changes.
         let changed = views.changed();

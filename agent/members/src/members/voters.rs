@@ -85,6 +85,7 @@ pub async fn run(keyring: &KeyAccess, epoch: Epoch) {
             previous_step = plan.next;
         }
 
+        drop(view);
         if tokio::time::timeout(interval, changes.changed()).await.is_ok() {
             tokio::time::sleep(MIN_INTERVAL).await;
         }

@@ -48,6 +48,7 @@ pub async fn run(cluster: Arc<Cluster>) {
         let now = clock::agreed().as_second();
         let initialized = is_initialized(&view);
         let is_responsible = initialized && view.members().is_voter(cluster.me());
+        drop(view);
 
         // A linearizable read, so that a node that was off for days does not save stale state under today's
         // date. Without a quorum, nothing has changed.

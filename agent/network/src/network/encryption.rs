@@ -213,6 +213,7 @@ async fn run(
             continue;
         }
 
+        drop(view);
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             changed = applied.changed() => if changed.is_err() { return },

@@ -133,6 +133,7 @@ pub async fn release_unused(store: Store, me: NodeId) {
             has_failed |= store.transact(transaction.build(), None).await.is_err();
         }
 
+        drop(view);
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             changed = leadership.changed() => if changed.is_err() { return },

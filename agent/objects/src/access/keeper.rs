@@ -33,6 +33,7 @@ pub async fn run(cluster: &Cluster) {
             is_done &= futures_util::future::join_all(writes).await.into_iter().all(|is_written| is_written);
         }
 
+        drop(view);
         if !is_done {
             let _ = tokio::time::timeout(timing::REQUEST_DEADLINE.get(), changes.changed()).await;
         } else if changes.changed().await.is_err() {

@@ -138,6 +138,7 @@ async fn lead(objects: &Objects) {
             }
         }
 
+        drop(view);
         if has_failed {
             let _ = tokio::time::timeout(timing::REQUEST_DEADLINE.get(), changes.changed()).await;
         } else if changes.changed().await.is_err() {

@@ -46,6 +46,7 @@ pub async fn run(monitor: &Monitor, objects: &Objects) {
         if !current_specs.is_empty() {
             reconcile_all(monitor, objects, &view, &mut states).await;
         }
+        drop(view);
 
         // A new or changed autoscaler does not wait for the interval.
         let wait = if current_specs.is_empty() { Duration::MAX } else { INTERVAL };

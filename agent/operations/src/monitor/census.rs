@@ -5,6 +5,7 @@ use std::ffi::CStr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use agent_cluster::client_limits::{self, Limiter};
+use agent_cluster::store::Store;
 use api::keys;
 use raft_store::View;
 
@@ -16,7 +17,7 @@ pub const VARIABLE: &CStr = c"SKEIN_CENSUS";
 /// The bytes that are allocated and not yet freed. The allocator counts them only for a census.
 pub static LIVE_HEAP_BYTES: AtomicUsize = AtomicUsize::new(0);
 
-pub(super) fn add(page: &mut Page, view: &View) {
+pub(super) fn add(page: &mut Page, store: &Store, view: &View) {
     let heap_bytes = LIVE_HEAP_BYTES.load(Ordering::Relaxed);
     if heap_bytes == 0 {
         return;
@@ -25,6 +26,10 @@ pub(super) fn add(page: &mut Page, view: &View) {
 
     let tasks = agent_cluster::client_runtime::task_count();
     page.gauge("skein_census_tasks", "Tasks of the agent's main and client runtimes", tasks as f64);
+
+    let age_seconds = store.oldest_view_age_ms().unwrap_or(0) as f64 / 1_000.0;
+    let help = "How long ago the oldest view of the store that a task still holds was replaced";
+    page.gauge("skein_census_oldest_view_age_seconds", help, age_seconds);
 
     // One series for each, so that a user who is never forgotten shows as a leaked series.
     let users = client_limits::limiter().map(Limiter::users).unwrap_or_default();

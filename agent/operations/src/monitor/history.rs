@@ -182,8 +182,11 @@ pub async fn run(cluster: &Cluster, epoch: Epoch) {
     loop {
         let view = updates.view();
         nodes.advance_to(&view, |_, _, _| {});
+        let has_failed =
+            view.version() >= features::MONITORING && !record(cluster, epoch, &view, &nodes).await;
+        drop(view);
 
-        if view.version() >= features::MONITORING && !record(cluster, epoch, &view, &nodes).await {
+        if has_failed {
             // After a conflict with `append`, the retry must not miss a short-lived state.
             if let Ok(Err(_)) = tokio::time::timeout(timing::REQUEST_DEADLINE.get(), updates.changed()).await
             {

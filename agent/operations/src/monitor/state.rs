@@ -77,7 +77,7 @@ pub async fn page(monitor: &Monitor) -> String {
     page.add("skein_build_info", "This agent's build", [(build, 1.0)]);
     page.gauge("skein_cluster_version", "The cluster version", f64::from(view.version().0));
     add_process(&mut page);
-    super::census::add(&mut page, &view);
+    super::census::add(&mut page, &cluster.store, &view);
 
     if let Some(status) = cluster.store.status().await {
         add_raft(&mut page, cluster, &view, &status);

@@ -15,7 +15,9 @@ pub async fn run(keys: &KeyAccess) -> Result<(), Stopped> {
     let mut changes = keys.cluster.store.subscribe().key(HEARTBEAT_KEY);
 
     loop {
-        match Heartbeat::get(&changes.view()) {
+        let heartbeat = Heartbeat::get(&changes.view());
+
+        match heartbeat {
             Some(heartbeat) => tokio::select! {
                 changed = changes.changed() => changed?,
                 () = repeat(keys, &heartbeat) => {}

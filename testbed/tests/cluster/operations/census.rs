@@ -95,4 +95,30 @@ fn repeated_operations_leave_nothing_behind() {
     }
 
     assert!(leaks.is_empty(), "these grow with every round: {leaks:?}");
+    expect_no_old_views(&cluster);
+}
+
+/// After a write, every view that a waiting task holds is an old one.
+fn expect_no_old_views(cluster: &Cluster) {
+    const METRIC: &str = "skein_census_oldest_view_age_seconds";
+
+    cluster.nodes()[0].run_ok(["skein", "create", "configmap", "newest"]).unwrap();
+
+    for node in cluster.nodes() {
+        node.run_ok(["skein", "get", "configmap", "newest"]).unwrap();
+
+        let mut age = f64::NAN;
+        let is_released = clock::poll(Duration::from_secs(20), Duration::from_millis(200), || {
+            let metrics = node.run_ok(["skein", "get", "--raw", "/metrics"]).unwrap();
+            age = metrics.lines().find_map(|line| line.strip_prefix(METRIC)).unwrap().trim().parse().unwrap();
+
+            (age == 0.0).then_some(())
+        });
+
+        assert!(
+            is_released.is_some(),
+            "a task on {} holds a view that was replaced {age} s ago",
+            node.name()
+        );
+    }
 }

@@ -282,6 +282,8 @@ pub async fn run_on_leader(images: &Images) {
         let suspected_nodes = suspects.borrow_and_update().clone();
         let nodes_at_pass = nodes(&view, &suspected_nodes);
         records.advance_to(&view, |_, _, _| {});
+        drop(view);
+
         failures = if repair(images).await { 0 } else { failures + 1 };
 
         let mut retry = std::pin::pin!(tokio::time::sleep(until_next_pass(failures)));
@@ -294,6 +296,7 @@ pub async fn run_on_leader(images: &Images) {
                 break IMAGE_DELAY;
             }
 
+            drop(view);
             tokio::select! {
                 () = &mut retry => break Duration::ZERO,
                 Ok(()) = suspects.changed() => break SUSPICION_DELAY,

@@ -222,6 +222,7 @@ pub async fn run(store: Store, me: NodeId) {
             };
         }
 
+        drop(view);
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             changed = leadership.changed() => if changed.is_err() { return },

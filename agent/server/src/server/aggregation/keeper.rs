@@ -49,6 +49,7 @@ pub async fn run(objects: &Objects, credential: &Credential) {
 
             waits.extend(futures_util::future::join_all(checks).await);
         }
+        drop(view);
 
         let wait = waits.into_iter().flatten().min().unwrap_or(Duration::MAX);
         if let Ok(Err(_)) = tokio::time::timeout(wait, changes.changed()).await {

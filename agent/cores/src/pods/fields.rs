@@ -51,3 +51,13 @@ pub fn claim_names(pod: &Object) -> Vec<String> {
 pub fn non_empty(text: &str) -> Option<&str> {
     Some(text).filter(|text| !text.is_empty())
 }
+
+/// The reasons for which a node stops a running pod gracefully, and then reports it as failed.
+pub const EVICTED: &str = "Evicted";
+pub const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
+
+/// Whether the pod's node has decided to end it. The phase follows only when its containers have stopped, because
+/// a controller would otherwise start the replacement beside them.
+pub fn is_ended_by_node(pod: &Object) -> bool {
+    matches!(Pod::of(pod).status().reason(), EVICTED | DEADLINE_EXCEEDED)
+}

@@ -10,7 +10,8 @@ use control::wrong_clock;
 use jiff::Timestamp;
 
 use super::fields::{
-    deletion_grace_seconds, first_container, is_sidecar, reported_status, termination_grace_seconds,
+    deletion_grace_seconds, first_container, is_ended_by_node, is_sidecar, reported_status,
+    termination_grace_seconds,
 };
 
 /// First wait of the back-off; it doubles with each restart.
@@ -282,7 +283,7 @@ pub fn deadline(pod: &Object, now: Timestamp) -> Option<i64> {
 
 /// Whether no container of the pod will run again.
 pub fn is_terminal(pod: &Object) -> bool {
-    pod.is_deleting() || Pod::of(pod).has_ended()
+    pod.is_deleting() || Pod::of(pod).has_ended() || is_ended_by_node(pod)
 }
 
 /// The next containers to stop: all but sidecars, then the sidecars one by one in reverse order.

@@ -337,9 +337,9 @@ impl PodTask {
         let (reason, message) = if lost::would_run_again(pod, state) {
             (lost::REASON, lost::MESSAGE)
         } else if let Some(message) = &eviction {
-            ("Evicted", message.as_str())
+            (fields::EVICTED, message.as_str())
         } else if is_past_deadline {
-            ("DeadlineExceeded", DEADLINE_MESSAGE)
+            (fields::DEADLINE_EXCEEDED, DEADLINE_MESSAGE)
         } else {
             return false;
         };

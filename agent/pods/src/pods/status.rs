@@ -6,6 +6,7 @@ pub mod unreported;
 
 use std::collections::BTreeMap;
 
+use agent_cores::pods::fields::is_ended_by_node;
 use agent_cores::pods::fields::{first_container, is_sidecar, non_empty, reported_status};
 use agent_cores::pods::plan::{self, init_policy, is_terminal, should_restart};
 use api::containers::lifecycle::Health;
@@ -119,15 +120,19 @@ pub fn of(pod: &Object, observed: &Observed<'_>) -> Value {
     });
     let ephemeral_statuses: Vec<Value> = ephemeral_statuses.collect();
 
+    let is_running = |container: &ContainerState| matches!(container.status, ContainerStatus::Running(_));
     let phase = if Pod::of(pod).has_ended() {
         old_status.phase()
+    } else if is_ended_by_node(pod) && !observed.containers.iter().any(is_running) {
+        PodPhase::Failed
     } else {
         phase(Pod::of(pod), &init_statuses, &main_statuses)
     };
 
     let sidecars = spec.init_containers().zip(&init_statuses).filter(|(spec, _)| is_sidecar(*spec));
     let mut serving_statuses = main_statuses.iter().chain(sidecars.map(|(_, status)| status));
-    let ready = phase != PodPhase::Failed && serving_statuses.all(|status| Reported::new(status).ready());
+    let is_failing = phase == PodPhase::Failed || is_ended_by_node(pod);
+    let ready = !is_failing && serving_statuses.all(|status| Reported::new(status).ready());
 
     let mut status = json!({
         "phase": phase.as_str(), "hostIP": observed.host_ip, "hostIPs": [{"ip": observed.host_ip}],
@@ -165,7 +170,11 @@ pub fn of(pod: &Object, observed: &Observed<'_>) -> Value {
 /// Why the pod was terminated externally. Its waiting containers show this reason instead of their own.
 fn failure_reason(pod: &Object) -> Option<&str> {
     let status = Pod::of(pod).status();
-    if status.phase() == PodPhase::Failed { non_empty(status.reason()) } else { None }
+    if status.phase() == PodPhase::Failed || is_ended_by_node(pod) {
+        non_empty(status.reason())
+    } else {
+        None
+    }
 }
 
 /// Whether the pod's status shows all of these containers as terminated.
@@ -552,6 +561,20 @@ mod tests {
         pod.0["status"] = status_with(&pod, Some(exited(137)));
         assert_eq!(pod.text("/status/reason"), "DeadlineExceeded");
         assert!(shows_all_terminated(&pod, &containers(exited(137))) && shows_all_terminated(&pod, &[]));
+    }
+
+    #[test]
+    fn evicted_pod_fails_only_when_its_containers_have_stopped() {
+        let mut pod = pod("Always");
+        pod.0["status"] = json!({"phase": "Running", "reason": "Evicted"});
+
+        pod.0["status"] = status_with(&pod, Some(running()));
+        let ready = pod.list("/status/conditions").iter().find(|condition| condition["type"] == "Ready");
+        assert_eq!(ready.unwrap()["status"], "False");
+        assert_eq!([pod.text("/status/phase"), pod.text("/status/reason")], ["Running", "Evicted"]);
+
+        assert_eq!(status_with(&pod, Some(exited(0)))["phase"], "Failed");
+        assert_eq!(status_with(&pod, None)["phase"], "Failed");
     }
 
     #[test]

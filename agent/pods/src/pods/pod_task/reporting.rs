@@ -140,9 +140,12 @@ impl PodTask {
 
         let mut failed_pod = pod.clone();
         let mut edit = Pod::edit(&mut failed_pod);
-        edit.status().phase().set(PodPhase::Failed);
         edit.status().reason().set(reason);
         edit.status().message().set(message);
+
+        if !agent_cores::pods::fields::is_ended_by_node(&failed_pod) {
+            Pod::edit(&mut failed_pod).status().phase().set(PodPhase::Failed);
+        }
 
         let state = self.host.runtime.pod(&self.uid).await;
         match self.write_status(&failed_pod, state.as_ref()).await {

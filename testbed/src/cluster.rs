@@ -8,6 +8,7 @@ mod driver;
 mod error;
 pub mod forward;
 mod full_disk;
+mod full_memory;
 mod inject;
 mod missing_address;
 mod namespaces;
@@ -70,6 +71,17 @@ pub struct ClusterConfig {
 pub struct Cluster {
     listeners: Vec<Forward>,
     inner: Arc<Nodes>,
+}
+
+fn busybox_archive() -> Result<Vec<u8>, ClusterError> {
+    let name = format!("docker.io/library/{BUSYBOX}");
+    let archive = small_image::layer().and_then(|layer| small_image::archive_of(&layer, &name));
+
+    archive.map_err(|source| ClusterError::MissingProgram {
+        program: "busybox",
+        package: "busybox-static",
+        source,
+    })
 }
 
 impl Cluster {
@@ -228,11 +240,7 @@ impl Cluster {
 
     /// Loads this machine's static BusyBox as the image [`BUSYBOX`].
     pub fn load_busybox(&self) -> Result<(), ClusterError> {
-        let name = format!("docker.io/library/{BUSYBOX}");
-        let archive = small_image::layer().and_then(|layer| small_image::archive_of(&layer, &name));
-        let missing_busybox =
-            |source| ClusterError::MissingProgram { program: "busybox", package: "busybox-static", source };
-        self.load_archive(&archive.map_err(missing_busybox)?)
+        self.load_archive(&busybox_archive()?)
     }
 
     fn load_archive(&self, archive: &[u8]) -> Result<(), ClusterError> {
@@ -281,6 +289,7 @@ impl Cluster {
         for (node, host) in self.inner.records.lock().iter().zip(self.inner.testbed.hosts()) {
             faults.extend(node.slow_disk.map(|delay| format!("slow-disk {} {delay}", host.name())));
             faults.extend(node.slow_cpu.map(|share| format!("slow-cpu {} {share}", host.name())));
+            faults.extend(node.leak.map(|rate| format!("fill-memory {} {rate}", host.name())));
             if node.lacks_address {
                 faults.push(format!("remove-address {}", host.name()));
             }

@@ -100,6 +100,14 @@ pub enum Fault {
         #[arg(help = TARGET_HELP)]
         target: Target,
     },
+    /// Start a pod that leaks memory, on a virtual machine.
+    FillMemory {
+        #[arg(help = TARGET_HELP)]
+        target: Target,
+        /// MiB per second, from 1 to 1024.
+        #[arg(value_parser = clap::value_parser!(u16).range(1..=1024))]
+        rate: u16,
+    },
     /// Offset the wall time of skein on a node. The clock of this machine is not changed.
     Clock {
         #[arg(help = TARGET_HELP)]
@@ -108,7 +116,7 @@ pub enum Fault {
         #[arg(allow_hyphen_values = true)]
         offset: Offset,
     },
-    /// End all network, disk, CPU and clock faults.
+    /// End all network, disk, CPU, memory and clock faults.
     Heal {
         /// Also start and resume all nodes.
         #[arg(long)]
@@ -221,6 +229,7 @@ impl fmt::Display for Fault {
             Fault::SlowCpu { target, share } => write!(f, "slow-cpu {target} {share}"),
             Fault::SlowDisk { target, time } => write!(f, "slow-disk {target} {time}"),
             Fault::FillDisk { target } => write!(f, "fill-disk {target}"),
+            Fault::FillMemory { target, rate } => write!(f, "fill-memory {target} {rate}"),
             Fault::Clock { target, offset } => write!(f, "clock {target} {offset}"),
             Fault::Heal { all } => write!(f, "heal{}", if *all { " --all" } else { "" }),
             Fault::Add => write!(f, "add"),
@@ -417,7 +426,8 @@ mod tests {
         let lines = "kill leader;start;start host2;reboot random;pause follower;resume;stop-agent host3;remove-address host2;\
             partition host1 host2,host3;partition --pair --one-way --port 4789/udp host1 host2;\
             loss host2 0.5%;delay host2 200ms;slow-disk host1 100ms;fill-disk host2;heal --all;add;remove host3;\
-            clock host1 +400d;clock leader -90s;clock host2 -2h;clock host2 1970;clock host2 0s;slow-cpu host1 10%";
+            clock host1 +400d;clock leader -90s;clock host2 -2h;clock host2 1970;clock host2 0s;slow-cpu host1 10%;\
+            fill-memory leader 5";
         for line in lines.split(';') {
             assert_eq!(line.parse::<Fault>().unwrap().to_string(), line);
         }

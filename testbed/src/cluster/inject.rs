@@ -53,6 +53,7 @@ impl Nodes {
             Fault::Heal { all: targets } => {
                 hosts = self.heal(*targets)?;
                 self.delete_leftover_ballast();
+                self.end_leaks();
             }
             Fault::FillDisk { .. } => {
                 for host in &hosts {
@@ -99,6 +100,7 @@ impl Nodes {
             | Fault::SlowDisk { target, .. }
             | Fault::SlowCpu { target, .. }
             | Fault::FillDisk { target }
+            | Fault::FillMemory { target, .. }
             | Fault::RemoveAddress { target }
             | Fault::Clock { target, .. } => (vec![target], AWAKE_STATES),
             Fault::Loss { target, .. } | Fault::Delay { target, .. } | Fault::Remove { target } => {
@@ -198,6 +200,7 @@ impl Nodes {
                 self.with_record(host, |node| node.slow_cpu = Some(*share).filter(|share| share.0 > 0.0));
                 self.apply_hardware_faults(host)
             }
+            Fault::FillMemory { rate, .. } => self.fill_memory(host, *rate),
             Fault::Clock { offset, .. } => self.offset_clock(host, *offset),
             Fault::Start { .. }
             | Fault::FillDisk { .. }

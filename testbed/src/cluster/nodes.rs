@@ -29,6 +29,8 @@ pub struct Node {
     pub slow_disk: Option<Span>,
     pub slow_cpu: Option<Percent>,
     pub full_disk: bool,
+    /// The rate of `fill-memory`, until its pod is deleted.
+    pub leak: Option<u16>,
     /// The file that fills the disk exists. It outlasts `full_disk` if the node was off during `heal`.
     pub has_filler: bool,
     pub clock: Option<WrongClock>,

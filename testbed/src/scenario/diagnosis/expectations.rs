@@ -113,7 +113,7 @@ pub fn entry_for(fault: &Fault, setting: &Setting) -> Option<Entry> {
         // The clock of a single voter is the median, so the cluster would suspect the other nodes.
         Fault::Clock { target, .. } => (setting.voters > 1).then(|| impaired(target)),
         Fault::Loss { .. } | Fault::Delay { .. } | Fault::SlowDisk { .. } | Fault::SlowCpu { .. } => None,
-        Fault::Reboot { .. } | Fault::Pause { .. } => None,
+        Fault::Reboot { .. } | Fault::Pause { .. } | Fault::FillMemory { .. } => None,
         Fault::Start { .. }
         | Fault::Resume { .. }
         | Fault::Heal { .. }

@@ -172,6 +172,7 @@ pub fn change(fault: &Fault, nodes: usize) -> Result<Change, String> {
         Fault::SlowDisk { .. }
         | Fault::SlowCpu { .. }
         | Fault::FillDisk { .. }
+        | Fault::FillMemory { .. }
         | Fault::Add
         | Fault::Remove { .. } => refuse("remove the step"),
     }

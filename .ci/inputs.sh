@@ -49,6 +49,7 @@ inputs formats crates/control/src/features.rs raft-store/src/{codec,version,wire
 inputs packaging packaging scripts/install.sh scripts/package.sh
 inputs setup scripts/setup.sh scripts/setup ':!scripts/setup/test.sh'
 inputs runtime crates/runtime "${without_tests[@]}"
+inputs pressure 'agent/*/memory.rs' '*/connection_table.rs' testbed/src/cluster/full_memory.rs testbed/vm/pressure.sh
 inputs cgroups 'crates/runtime/src/cgroup*' testbed/src/testbed/cgroups.rs
 inputs netlink 'netfabric/src/kernel*'
 inputs rules 'netfabric/src/table*' 'netfabric/src/firewall*'

@@ -85,6 +85,7 @@ test_stage deploys 8 setup-programs "shipped cluster-tests peer-versions" \
     "Deploys and rollbacks keep their images and one writer, with Compose and PostgreSQL" 'test(/^deploys::/)'
 test_stage deletions 12 setup-programs "shipped cluster-tests peer-versions" \
     "Deletions keep what is needed, latent faults are listed, and 100 versions fit on small disks" 'test(/^deletions::/)'
+test_stage memory 3 "" "shipped cluster-tests" "Pods and builds that use too much memory are stopped, and the others are not" 'test(/^workloads::memory::/)'
 test_stage random-user-checks 4 setup-programs "shipped cluster-tests peer-versions" \
     "The random user's checks fail when they are sabotaged, and its earlier findings stay fixed" 'test(/^random_user::slow::/)'
 # Keep this below the others of its kind.
@@ -179,6 +180,7 @@ stage rpm 2 binaries "packaging rpm-tests" "Installation, upgrade and removal of
 vm_stage vm-package 5 "" packaging "Installation and removal of the package" "takeover removal"
 vm_stage vm-cluster 20 "" "packaging runtime" "The README's example, devices, memory, drills, shutdown and power loss" \
     "example doctor devices memory swap unit network drills shutdown plug reset"
+vm_stage vm-pressure 8 "" "runtime pressure" "Leaks and a large build on a leader with 1 GiB, and a full connection table" "pressure connections"
 vm_stage vm-nfs 10 "" "nfs vm-nfs" "NFS volumes, with an outage of the server" nfs
 vm_stage vm-encryption 22 "" "encryption vm-encryption" "WireGuard between nodes, with packet captures" encryption
 vm_stage vm-debian13 5 "" "packaging vm-hosts" "Debian 13 with NetworkManager and systemd-resolved" debian13
@@ -218,7 +220,7 @@ done
 vm_stage vm-cgroup2-kernel 23 test-programs "runtime netlink kernel-tests vm-hosts" "The kernel tests on Debian 13's kernel, with AppArmor" cgroup2-kernel
 
 # The parts of the gate.
-group slow upgrade-7deed22 postgres deploys deletions nginx sabotage random-user-checks waits
+group slow upgrade-7deed22 postgres deploys deletions memory nginx sabotage random-user-checks waits
 group peers parity parity-docker clients console rustdoc
 group vm-systemd vm-upgrade-previous vm-lifecycle
 

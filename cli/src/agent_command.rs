@@ -17,6 +17,7 @@ use crate::logging;
 
 /// The largest request, a registry manifest, must fit.
 const MIN_USER_MEMORY_BYTES: u64 = 4 << 20;
+const MIN_RESERVED_MEMORY_BYTES: u64 = 64 << 20;
 
 #[derive(Debug, Args)]
 pub struct Agent {
@@ -97,6 +98,9 @@ pub struct Agent {
     /// Do not evict pods for ephemeral-storage limits or under disk pressure, and ignore ephemeral-storage requests.
     #[arg(long)]
     no_storage_eviction: bool,
+    /// Memory that pods and builds cannot use while 'skein cluster memory-protection' is on [default: 256Mi plus 5%].
+    #[arg(long, value_name = "SIZE", value_parser = reserved_memory)]
+    reserved_memory: Option<u64>,
     /// How long the logs of deleted pods stay readable, such as 30m or 7d; 0 erases them with the pod.
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = commands::parse_lifetime)]
     keep_deleted_logs: u64,
@@ -204,6 +208,7 @@ impl Agent {
             runtime_handlers,
             reboot_command: self.reboot_command,
             evicts_for_storage: !self.no_storage_eviction,
+            reserved_memory: self.reserved_memory,
             keep_deleted_logs: Duration::from_secs(self.keep_deleted_logs),
             limits_clients: !self.no_client_limits,
             user_limits: UserLimits {
@@ -241,6 +246,15 @@ impl Agent {
 
 fn absolute_path(text: &str) -> Result<PathBuf, String> {
     if text.starts_with('/') { Ok(text.into()) } else { Err("use an absolute path".into()) }
+}
+
+fn reserved_memory(text: &str) -> Result<u64, String> {
+    let largest = agent::config::max_reserved_memory();
+    let bytes = Quantity::parse(text).ok().and_then(|quantity| u64::try_from(quantity.units()).ok());
+
+    bytes
+        .filter(|bytes| (MIN_RESERVED_MEMORY_BYTES..=largest).contains(bytes))
+        .ok_or_else(|| format!("use a size from 64Mi to {}Mi on this machine, such as 512Mi", largest >> 20))
 }
 
 fn user_memory(text: &str) -> Result<u64, String> {

@@ -27,6 +27,7 @@ settings:
   encryption: {enabled: true}
   rebalancing: {enabled: true, after: 10m}
   snapshots: {every: 6h, keep: 8}
+  memoryProtection: true
   drills: false
   rebootWindow: Sat 02:00-05:00 UTC
   imageRetention:

@@ -11,7 +11,7 @@ PATIENCE=${PATIENCE:-$((3 * ${SKEIN_TEST_SLOWDOWN:-1}))}
 cd "$(dirname "$0")/../.."
 # The first seven, and nfs and all after it, have machines of their own. Each of the others goes on with what those before have left; host2 is a stranger afterwards.
 # A new check also belongs in one of the vm stages of .ci/stages.sh.
-checks=(upgrade upgrade-data upgrade-features upgrade-rotation upgrade-previous takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs encrypt encryption debian13 selinux arm64 minimal host volumes docker kubelet demo cgroup2 cgroup2-kernel)
+checks=(upgrade upgrade-data upgrade-features upgrade-rotation upgrade-previous takeover removal example doctor devices memory pressure connections swap unit network drills shutdown plug reset nfs encrypt encryption debian13 selinux arm64 minimal host volumes docker kubelet demo cgroup2 cgroup2-kernel)
 for check in "$@"; do
     [[ " ${checks[*]} " = *" $check "* ]] || { echo "vm: there is no check '$check', only: ${checks[*]}" >&2; exit 2; }
 done
@@ -25,6 +25,7 @@ work=$(mktemp -d /var/tmp/skein-vm.XXXXXX)
 . testbed/vm/upgrade-features.sh
 . testbed/vm/upgrade-previous.sh
 . testbed/vm/nfs.sh
+. testbed/vm/pressure.sh
 . testbed/vm/encryption.sh
 . testbed/vm/minimal-check.sh
 . testbed/vm/host.sh
@@ -86,7 +87,7 @@ runs() { [ "$(field "$1" .status.containerStatuses[0].ready)" = true ]; }
 started() { within "${2:-30}" "pod $1 runs" runs "$1"; }
 remove() { on 1 skein delete pod "$@" >/dev/null; }
 # The first process of a pod's container, on a machine.
-process() { on "$1" "cat /sys/fs/cgroup/skein/pod$(field "$2" .metadata.uid)/c/cgroup.procs" | sed -n 1p; }
+process() { on "$1" "find /sys/fs/cgroup/skein -path '*/pod$(field "$2" .metadata.uid)/c/cgroup.procs' -exec cat {} +" | sed -n 1p; }
 score() { on "$1" "cat /proc/$2/oom_score_adj"; }
 
 # Applies standard input. Retries only if a check has set $apply_seconds.
@@ -246,7 +247,7 @@ check_memory() {
     pod hog host1 'while :; do tail -c 300000000 /dev/zero & tail -c 300000000 /dev/zero & tail -c 300000000 /dev/zero; done'
     within 120 "memory ends" on 1 'journalctl -k | grep -q oom-kill:'
     remove hog least most
-    expect "memory: victims outside of pods" "$(on 1 journalctl -k | grep oom-kill: | sed '\|task_memcg=/skein/pod|d')" ""
+    expect "memory: victims outside of pods" "$(on 1 journalctl -k | grep oom-kill: | sed '\|task_memcg=/skein/limited/pod|d')" ""
 }
 
 check_swap() {

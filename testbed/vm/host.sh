@@ -133,6 +133,6 @@ host_v1_hierarchy() {
 
     quietly 1 'skein run -d --name frozen busybox:1 sleep 1000000 && skein pause frozen'
     expect "host: a paused container beside a v1 hierarchy" \
-        "$(on 1 "grep frozen /sys/fs/cgroup/skein/pod$(field frozen .metadata.uid)/*/cgroup.events")" "frozen 1"
+        "$(on 1 "grep frozen /sys/fs/cgroup/skein/limited/pod$(field frozen .metadata.uid)/*/cgroup.events")" "frozen 1"
     expect "host: the cgroup version in doctor" "$(on 1 "$DOCTOR" | grep cgroups | grep -o 'version [12]')" "version 2"
 }

@@ -27,6 +27,8 @@ pub struct Cluster {
     pub suspects: watch::Receiver<BTreeSet<NodeId>>,
     /// Why this node's clock is suspect, if it is.
     pub clock_suspicion: watch::Sender<Option<Suspicion>>,
+    /// What has happened, if this node's pods have run out of memory lately.
+    pub memory_pressure: watch::Sender<Option<String>>,
 }
 
 impl Cluster {

@@ -68,6 +68,8 @@ pub struct Config {
     pub reboot_command: Option<PathBuf>,
     /// Whether pods are evicted for `ephemeral-storage` limits and under disk pressure.
     pub evicts_for_storage: bool,
+    /// The memory that pods cannot use while the cluster has memory protection, in place of the default.
+    pub reserved_memory: Option<u64>,
     /// How long the logs of deleted pods are kept.
     pub keep_deleted_logs: Duration,
     /// Whether the listeners limit each client and time out idle or stalled ones.
@@ -117,6 +119,7 @@ impl Default for Config {
             runtime_handlers: BTreeMap::new(),
             reboot_command: None,
             evicts_for_storage: true,
+            reserved_memory: None,
             keep_deleted_logs: Duration::from_secs(24 * 3600),
             limits_clients: true,
             user_limits: UserLimits::default(),
@@ -205,6 +208,11 @@ pub enum ConfigError {
     BadHandler(String),
     #[error("the runtime handler \"{0}\" is already defined: choose another name")]
     DuplicateHandler(String),
+}
+
+/// The largest [`Config::reserved_memory`] that leaves room for a pod on this machine.
+pub fn max_reserved_memory() -> u64 {
+    crate::hardware::memory_bytes().unsigned_abs().saturating_sub(agent_cores::pods::memory::MIN_LIMIT)
 }
 
 /// Parses settings of the form `NAME=PROGRAM`.

@@ -11,6 +11,7 @@ pub mod fuzzing;
 pub mod hardware;
 pub mod identity;
 pub mod keyring;
+pub mod memory;
 pub mod mesh;
 pub mod metrics;
 pub mod restart;

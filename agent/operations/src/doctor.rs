@@ -233,6 +233,7 @@ pub async fn check_node(
     findings.extend(images.collection_health.lock().problem().map(|text| Finding::of("images", Err(text))));
     findings.extend(images.logins.examine().await);
     findings.extend(start_failure(cluster));
+    findings.extend(memory_protection(cluster));
     findings.extend(blocking(apparmor::examine).await.unwrap_or_default());
     findings.extend(machine::overlay_tracking(layout.vxlan_port).await);
     findings.extend(machine::nfs_client(&cluster.store.view()).await);
@@ -249,6 +250,14 @@ pub async fn check_node(
     findings.extend(blocking(diagnose).await.unwrap_or_else(check_failure));
 
     findings
+}
+
+fn memory_protection(cluster: &Cluster) -> Option<Finding> {
+    let is_off = agent_cluster::memory::setting(&cluster.store.view()) == Some(false);
+    let text =
+        "no memory is reserved, so one pod can make this node fail: run 'skein cluster memory-protection on'";
+
+    is_off.then(|| Finding::note("memory", text.to_string()))
 }
 
 async fn check_backups(cluster: &Cluster) -> Vec<Finding> {

@@ -22,7 +22,8 @@ use agent_cluster::config::PublishAddresses;
 use agent_cluster::identity::roster;
 use agent_cluster::store::full_disks::{DISK_PRESSURE, STORE_FULL_REASON};
 use agent_cluster::store::{TransactError, TransactionBuilder, read_object};
-use agent_cluster::{clock, hardware};
+use agent_cluster::{clock, hardware, memory};
+use agent_cores::pods::memory::Budget;
 use agent_disks::disks::{self, DiskState};
 use agent_disks::images::Images;
 use agent_members::members::clock_check::CLOCK_SUSPECT;
@@ -35,7 +36,8 @@ use agent_network::network::paths::Paths;
 use agent_pods::pods::devices::{DeviceStatus, Devices};
 use api::devices::{FILES_INVALID, Inventory};
 use api::network::PUBLISHED_ON;
-use api::typed::{ConditionStatus, Node, NodeCondition};
+use api::node_warnings::MEMORY_PRESSURE;
+use api::typed::{ConditionStatus, Node, NodeCondition, TaintEffect};
 use api::{Object, keys};
 use netfabric::Condition;
 use nix::sys::statvfs::statvfs;
@@ -115,8 +117,11 @@ pub async fn run(sources: StatusSources, mut disk_state: watch::Receiver<DiskSta
     let mut kubelet_port = sources.kubelet_port.clone();
     let mut broken_paths = sources.paths.broken_paths.clone();
     let mut clock_suspicion = cluster.clock_suspicion.subscribe();
+    let mut memory_pressure = cluster.memory_pressure.subscribe();
     let node_key = keys::object(Node::KIND, "", cluster.name());
-    let mut changes = cluster.store.subscribe().key(node_key).key(roster::key(cluster.name())).membership();
+    let subscription = cluster.store.subscribe().key(node_key).key(roster::key(cluster.name()));
+    let mut changes = subscription.key(memory::PROTECTION_KEY).membership();
+
     loop {
         let view = changes.view();
         let is_member = !sources.lifecycle.is_removed();
@@ -125,6 +130,7 @@ pub async fn run(sources: StatusSources, mut disk_state: watch::Receiver<DiskSta
         let DiskState { shortage, warning } = disk_state.borrow().clone();
         let mut all_warnings = warnings.borrow().clone();
         all_warnings.extend(warning.map(|message| (api::node_warnings::DISK_FILLING, message)));
+        all_warnings.extend(memory_pressure.borrow().clone().map(|message| (MEMORY_PRESSURE, message)));
         all_warnings.retain(|_, _| view.version() >= features::NODE_WARNINGS);
 
         let problems = Problems {
@@ -140,6 +146,7 @@ pub async fn run(sources: StatusSources, mut disk_state: watch::Receiver<DiskSta
                 Ok(_) | Err(TransactError::CompareFailed { .. }) => {}
                 Err(error) => {
                     warn!(%error, "cannot update this node's Node object");
+                    drop(view);
                     tokio::time::sleep(Duration::from_secs(1)).await;
                     continue;
                 }
@@ -164,6 +171,7 @@ pub async fn run(sources: StatusSources, mut disk_state: watch::Receiver<DiskSta
             Ok(()) = kubelet_port.changed() => {}
             _ = broken_paths.changed() => {}
             _ = clock_suspicion.changed() => {}
+            _ = memory_pressure.changed() => {}
         }
     }
 }
@@ -177,6 +185,7 @@ fn status_update(sources: &StatusSources, view: &View, problems: &Problems) -> O
         let member = view.get(member_key.as_bytes())?;
         let new = with_current_status(
             sources,
+            view,
             &join::new_node(&cluster.identity.member, cluster.network()),
             problems,
         );
@@ -189,7 +198,7 @@ fn status_update(sources: &StatusSources, view: &View, problems: &Problems) -> O
     };
 
     let old = read_object(entry)?.without_resource_version();
-    let mut new = with_current_status(sources, &old, problems);
+    let mut new = with_current_status(sources, view, &old, problems);
     if new == old {
         return None;
     }
@@ -198,7 +207,7 @@ fn status_update(sources: &StatusSources, view: &View, problems: &Problems) -> O
     Some(TransactionBuilder::new().expect_revision(&key, entry.mod_revision().0).put(&key, new.to_vec()))
 }
 
-fn with_current_status(sources: &StatusSources, node: &Object, problems: &Problems) -> Object {
+fn with_current_status(sources: &StatusSources, view: &View, node: &Object, problems: &Problems) -> Object {
     let cluster = &sources.cluster;
     let is_ready = is_condition_true(node, "Ready");
     let is_tainted = Node::of(node).spec().taints().any(|taint| health::is_removed_on_recovery(taint.json()));
@@ -224,11 +233,17 @@ fn with_current_status(sources: &StatusSources, node: &Object, problems: &Proble
         &sources.fabric.conditions.borrow(),
         problems.rules_failure.as_deref(),
     );
-    set_taint(&mut updated_node, rule_failures::TAINT, problems.rules_failure.is_some());
+    set_taint(
+        &mut updated_node,
+        rule_failures::TAINT,
+        TaintEffect::NoSchedule,
+        problems.rules_failure.is_some(),
+    );
 
     paths::report(&mut updated_node, cluster, &sources.paths.broken_paths.borrow());
     logins::report(&mut updated_node, problems.invalid_logins.as_deref());
     warnings::report(&mut updated_node, &problems.warnings);
+    set_memory_taint(&mut updated_node);
     set_ingress_condition(&mut updated_node, sources.ingress.borrow().as_ref());
     set_clock_condition(&mut updated_node, *cluster.clock_suspicion.borrow());
     annotate_published(
@@ -248,7 +263,7 @@ fn with_current_status(sources: &StatusSources, node: &Object, problems: &Proble
     if let Some(devices) = sources.devices.status(node) {
         set_devices(&mut updated_node, &devices);
     }
-    set_capacity(&mut updated_node, capacity(&cluster.config));
+    set_capacity(&mut updated_node, capacity(&cluster.config), memory::budget(view, &cluster.config));
 
     let mut edit = Node::edit(&mut updated_node);
     if let Some(port) = *sources.kubelet_port.borrow() {
@@ -378,11 +393,19 @@ fn set_clock_condition(node: &mut Object, suspicion: Option<Suspicion>) {
 /// The taint follows the condition.
 fn set_disk_taint(node: &mut Object) {
     let has_pressure = is_condition_true(node, DISK_PRESSURE);
-    set_taint(node, disks::TAINT, has_pressure);
+    set_taint(node, disks::TAINT, TaintEffect::NoSchedule, has_pressure);
 }
 
-/// Adds or removes a `NoSchedule` taint. An existing one keeps its position.
-fn set_taint(node: &mut Object, key: &str, is_set: bool) {
+/// It only discourages new pods, because the only node that a pod fits on may be this one.
+fn set_memory_taint(node: &mut Object) {
+    if has_condition(node, MEMORY_PRESSURE) {
+        let has_pressure = is_condition_true(node, MEMORY_PRESSURE);
+        set_taint(node, api::memory::PRESSURE_TAINT, TaintEffect::PreferNoSchedule, has_pressure);
+    }
+}
+
+/// Adds or removes a taint. An existing one keeps its position.
+fn set_taint(node: &mut Object, key: &str, effect: TaintEffect<'_>, is_set: bool) {
     if Node::of(node).spec().taints().any(|taint| taint.key() == key) == is_set {
         return;
     }
@@ -390,7 +413,7 @@ fn set_taint(node: &mut Object, key: &str, is_set: bool) {
     let other_taints = Node::of(node).spec().taints().filter(|taint| taint.key() != key);
     let mut taints: Vec<Value> = other_taints.map(Value::from).collect();
     if is_set {
-        taints.push(json!({"key": key, "effect": "NoSchedule"}));
+        taints.push(json!({"key": key, "effect": effect.as_str()}));
     }
 
     Node::edit(node).spec().taints().set_json(taints);
@@ -487,8 +510,8 @@ fn set_devices(node: &mut Object, DeviceStatus { inventory, problems }: &DeviceS
     }
 }
 
-/// Resources that the node does not measure are an administrator's, and stay. All capacity is allocatable.
-fn set_capacity(node: &mut Object, mut capacity: Value) {
+/// Resources that the node does not measure are an administrator's, and stay.
+fn set_capacity(node: &mut Object, mut capacity: Value, budget: Option<Budget>) {
     for (name, amount) in Node::of(node).status().capacity().iter() {
         if !MEASURED_RESOURCES.contains(&name) {
             capacity[name] = amount.into();
@@ -497,6 +520,11 @@ fn set_capacity(node: &mut Object, mut capacity: Value) {
 
     Node::edit(node).status().capacity().set_json(capacity.clone());
     Node::edit(node).status().allocatable().set_json(capacity);
+
+    if let Some(budget) = budget {
+        let amount = format!("{}Ki", budget.allocatable >> 10);
+        Node::edit(node).status().allocatable().key("memory").set_json(json!(amount));
+    }
 }
 
 fn runtime_handlers(config: &agent_cluster::config::Config) -> Vec<Value> {

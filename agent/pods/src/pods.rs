@@ -15,6 +15,7 @@ pub(crate) mod host_ports;
 mod killed_processes;
 pub(crate) mod limits;
 mod lost;
+mod memory;
 pub mod pod_task;
 mod pressure;
 pub mod probes;
@@ -106,6 +107,8 @@ pub async fn run(host: Arc<PodHost>, mut events: Events) {
     spawn(host.devices.clone().scan());
 
     let shared = Arc::new(Shared::new(host.cluster.config.max_pod_starts));
+    spawn(memory::run(host.cluster.clone(), host.runtime.clone(), shared.clone()));
+
     let (ended_task_sender, ended_tasks) = mpsc::unbounded_channel();
     let worker = Worker {
         cluster: host.cluster.clone(),

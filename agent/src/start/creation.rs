@@ -331,6 +331,7 @@ async fn write_first_objects(cluster: &Cluster) -> Result<(), RunError> {
         .put(SETTINGS_KEY, json!(cluster.network()).to_string())
         .put(agent_server::server::kubelet::DEFAULT_ON_KEY, "true")
         .put(members::timeout_factor::KEY, timing::factor().to_string())
+        .put(agent_cluster::memory::PROTECTION_KEY, "true")
         .put(rebalance::SETTING, json!(rebalance::DEFAULT).to_string());
     transaction.ops.extend(settings.build().ops);
     cluster.store.transact(transaction, None).await.map_err(RunError::InitialObjects)?;

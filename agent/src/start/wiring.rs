@@ -119,6 +119,7 @@ pub(super) async fn start(
         store,
         suspects,
         clock_suspicion,
+        memory_pressure: watch::Sender::new(None),
     });
 
     let Cluster { config, store, roster, suspects, .. } = &*cluster;

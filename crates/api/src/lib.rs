@@ -36,6 +36,7 @@ pub mod limit_range;
 pub mod managed;
 pub mod manifest;
 pub mod members;
+pub mod memory;
 pub mod names;
 pub mod needs;
 pub mod network;

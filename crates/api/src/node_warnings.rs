@@ -1,4 +1,4 @@
-//! The conditions with which a node warns of a fault that has no effect yet, or only on some traffic.
+//! The conditions with which a node warns of a fault that has no effect yet, or only on some pods or traffic.
 
 /// Less than twice the reserve of its disk is free.
 pub const DISK_FILLING: &str = "DiskFilling";
@@ -12,12 +12,15 @@ pub const HANDOVER_FAILED: &str = "HandoverFailed";
 pub const LARGE_PACKETS_DROPPED: &str = "LargePacketsDropped";
 /// The kernel's table of tracked connections is full, or nearly so.
 pub const CONNECTION_TABLE_FULL: &str = "ConnectionTableFull";
+/// Its pods have used more memory than is allocatable, in the last five minutes.
+pub const MEMORY_PRESSURE: &str = "MemoryPressure";
 
-pub const ALL: [&str; 6] = [
+pub const ALL: [&str; 7] = [
     DISK_FILLING,
     RESTIC_MISSING,
     BACKUP_REPOSITORY_MISSING,
     HANDOVER_FAILED,
     LARGE_PACKETS_DROPPED,
+    MEMORY_PRESSURE,
     CONNECTION_TABLE_FULL,
 ];

@@ -101,6 +101,8 @@ pub struct Count {
     pub ready: i64,
     /// Being deleted, but not terminated yet.
     pub terminating: i64,
+    /// See [`PodInfo::evicted_at`].
+    pub evicted: i64,
 }
 
 impl Count {
@@ -108,6 +110,7 @@ impl Count {
         self.active += sign * i64::from(pod.is_active());
         self.ready += sign * i64::from(pod.is_active() && pod.is_ready());
         self.terminating += sign * i64::from(pod.deleting && !pod.is_terminated());
+        self.evicted += sign * i64::from(pod.evicted_at.is_some());
     }
 }
 

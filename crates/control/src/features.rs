@@ -152,6 +152,8 @@ pub const REVISION_IMAGES: Version = RELEASE_0_5;
 pub const LASTING_FENCES: Version = RELEASE_0_5;
 /// The Node conditions of [`api::node_warnings`], which an older agent would never clear.
 pub const NODE_WARNINGS: Version = RELEASE_0_5;
+/// Pods share a cgroup with a memory limit, in which an older agent would not find them.
+pub const MEMORY_PROTECTION: Version = RELEASE_0_5;
 
 #[cfg(test)]
 mod tests {

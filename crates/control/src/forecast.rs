@@ -226,6 +226,7 @@ fn risks(forecast: &NodeForecast) -> Vec<String> {
         (risk::CAPACITY, lacks_capacity && forecast.quorum.holds),
         (risk::DATA, loses_data),
         (risk::INTERRUPTION, stopped_workloads().any(|workload| workload.recovered > 0)),
+        (risk::MEMORY, forecast.memory.is_some_and(|memory| !memory.fits) && forecast.quorum.holds),
     ];
 
     risks.into_iter().filter(|(_, applies)| *applies).map(|(risk, _)| risk.into()).collect()

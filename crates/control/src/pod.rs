@@ -116,6 +116,8 @@ pub struct PodInfo {
     pub replaces: Option<Uid>,
     /// See [`NODE_UNFIT`].
     pub has_unfit_condition: bool,
+    /// When it stopped, if it was evicted for its use of memory.
+    pub evicted_at: Option<Timestamp>,
 }
 
 /// The scheduler of pods without a `schedulerName`.
@@ -135,6 +137,14 @@ pub fn awaits_other_scheduler((_, cached, pod): &crate::cache::PodRef<'_>) -> bo
         && pod.is_active()
         && pod.scheduling_class.is_none()
         && Pod::of(cached.object()).spec().scheduling_gates().is_empty()
+}
+
+fn evicted_at(pod: &Object) -> Option<Timestamp> {
+    if !Pod::of(pod).has_ended() || !api::memory::was_evicted(pod) {
+        return None;
+    }
+
+    container_statuses(pod).filter_map(|status| status.state().terminated().finished_at().timestamp()).max()
 }
 
 impl PodInfo {
@@ -173,6 +183,7 @@ impl PodInfo {
             nominated_node: String::new(),
             replaces: pod.annotation(REPLACES).map(Uid::new),
             has_unfit_condition: conditions::get(pod, NODE_UNFIT).is_some(),
+            evicted_at: evicted_at(pod),
         };
 
         info.depends_on_pods =

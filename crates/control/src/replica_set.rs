@@ -4,6 +4,7 @@
 //! The pods and the ReplicaSet's status are written in one transaction that compares its revision, so a plan
 //! cannot be applied twice.
 
+mod back_off;
 pub mod slots;
 
 use std::cmp::Reverse;
@@ -182,7 +183,8 @@ fn manage_replicas(cx: &Context<'_>, set: &Cached, step: &mut Step) -> i64 {
 
     match missing_count {
         1.. => {
-            let needed_count = missing_count - stopping_fenced_pods(cx, uid);
+            let needed_count =
+                missing_count - stopping_fenced_pods(cx, uid) - back_off::delayed_count(cx, uid, step);
             created_count += create_pods(cx, set, needed_count.min(allowance - created_count), step);
         }
         0 if step.writes.is_empty() && Slots::of(cx, set, step).is_some_and(|slots| slots.has_gap()) => {

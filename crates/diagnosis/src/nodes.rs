@@ -20,7 +20,7 @@ const DISK_REMEDY: &str = "'skein system df' shows what is kept for whom. Remove
 const MESH_PORT: &str = "its UDP port, by default 7443";
 
 /// The conditions that report a problem when they are true, each with its remedy.
-const PROBLEMS: [(&str, &str); 14] = [
+const PROBLEMS: [(&str, &str); 15] = [
     ("DiskPressure", DISK_REMEDY),
     (node_warnings::DISK_FILLING, DISK_REMEDY),
     (node_warnings::RESTIC_MISSING, "Until then, backups fail or lack this node's volumes"),
@@ -35,6 +35,10 @@ const PROBLEMS: [(&str, &str); 14] = [
     (
         node_warnings::CONNECTION_TABLE_FULL,
         "Raise net.netfilter.nf_conntrack_max on the node with sysctl, or find the source with 'conntrack -L'",
+    ),
+    (
+        node_warnings::MEMORY_PRESSURE,
+        "Give the pods memory requests and limits that fit their use, which 'skein top pods -A' shows, or add memory",
     ),
     ("StoreDiskLow", "Enlarge that disk, or remove old stores and other files from it"),
     (DISK_HANGS, DISK_HANGS_REMEDY),

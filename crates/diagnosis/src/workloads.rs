@@ -213,8 +213,12 @@ pub fn sample_pod(reader: &Reader<'_>, kind: &Kind, workload: &Object) -> Option
 
 fn eviction_cause(reader: &Reader<'_>, namespace: &str, controller_name: &str) -> Option<Cause> {
     let (pod, detail) = warnings::eviction(reader, namespace, controller_name)?;
-    let cause = Cause::failing("Evicted", &format!("Its pods keep being evicted: {detail}"))
-        .remedy("Raise the limit that they exceed, or make them write less");
+    let remedy = if detail.starts_with(api::memory::EVICTION_MESSAGE) {
+        "Request the memory that they need, or fix their leak. Until then, their replacements wait up to five minutes"
+    } else {
+        "Raise the limit that they exceed, or make them write less"
+    };
+    let cause = Cause::failing("Evicted", &format!("Its pods keep being evicted: {detail}")).remedy(remedy);
 
     Some(cause.via(named_link(Pod::KIND, namespace, &pod, "Evicted")))
 }

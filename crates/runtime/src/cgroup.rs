@@ -7,6 +7,7 @@ mod devices;
 mod disks;
 mod freezer;
 mod limits;
+mod pod_group;
 mod usage;
 mod version;
 mod weight;
@@ -24,6 +25,7 @@ use nix::unistd::Pid;
 use crate::ids::{ContainerName, PodUid};
 pub(crate) use devices::DeviceFilter;
 pub use disks::DiskCounters;
+pub use pod_group::POD_GROUP;
 pub use usage::{Counters, Process, Usage};
 pub use version::CgroupVersion;
 use weight::CpuWeight;
@@ -126,10 +128,6 @@ impl Cgroups {
     /// The hierarchy that provides a controller. On v2 there is only one.
     fn hierarchy(&self, controller: &str) -> Option<&Hierarchy> {
         self.hierarchies.iter().find(|hierarchy| self.is_v2 || hierarchy.has_controller(controller))
-    }
-
-    fn pod_path(&self, uid: &PodUid) -> String {
-        format!("{}/pod{uid}", self.parent)
     }
 
     /// A container's cgroup path, in the form of `linux.cgroupsPath`.
@@ -294,7 +292,9 @@ impl Cgroups {
 
     /// Removes the empty cgroups of a pod whose shim has exited. Blocks.
     pub fn remove_pod(&self, uid: &PodUid) -> Result<(), CgroupError> {
-        self.remove(&self.pod_path(uid))?;
+        for path in self.possible_pod_paths(uid) {
+            self.remove(&path)?;
+        }
         self.remove(&self.shim_path(uid))
     }
 
@@ -315,8 +315,11 @@ impl Cgroups {
     /// Removes the parent cgroup if it is empty. It is kept if it is in use or managed by another program.
     pub fn remove_parent(&self) {
         let _ = self.kill(&self.guard_path()).and_then(|()| self.remove(&self.guard_path()));
-        for directory in self.existing_directories(&self.parent) {
-            let _ = fs::remove_dir(directory);
+
+        for path in [&self.group_path(), &self.parent] {
+            for directory in self.existing_directories(path) {
+                let _ = fs::remove_dir(directory);
+            }
         }
     }
 

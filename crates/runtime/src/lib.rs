@@ -28,9 +28,10 @@ mod thread;
 mod user_namespace;
 
 pub use bundle::BundleError;
-pub use cgroup::{CgroupError, CgroupVersion, Counters, DiskCounters, Process, Usage};
+pub use cgroup::{CgroupError, CgroupVersion, Counters, DiskCounters, POD_GROUP, Process, Usage};
 pub use images::{Confinement, export, extract};
 pub use logs::{LogError, LogLine, LogOptions, LogReceiver, LogStream};
+pub use node::memory::PodMemory;
 pub use node::volumes::jobs::disk_usage;
 pub use node::{
     Attached, Config, DeletedPod, DeviceMount, Events, ExecEnd, ExecError, ExecSession, FileMetadata,

@@ -24,6 +24,7 @@ mod leases;
 mod lifecycle;
 mod log_links;
 mod log_store;
+pub(crate) mod memory;
 pub(crate) mod mounts;
 mod namespaces;
 mod nfs;
@@ -171,6 +172,7 @@ pub(crate) struct Inner {
     logs_changed: Arc<log_links::ChangedLogs>,
     tmpfs: tmpfs::Volumes,
     deadlines: Mutex<guard::Deadlines>,
+    memory_limit: Mutex<Option<u64>>,
     events: mpsc::UnboundedSender<Event>,
     _lock: Flock<File>,
 }
@@ -314,6 +316,7 @@ impl Inner {
             logs_changed: Arc::default(),
             tmpfs: tmpfs::Volumes::default(),
             deadlines,
+            memory_limit: Mutex::default(),
             events,
             _lock: lock,
         })

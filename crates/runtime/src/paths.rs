@@ -67,7 +67,8 @@ pub(crate) struct GuardPaths {
 impl GuardPaths {
     pub fn in_run_directory(run: &Path) -> GuardPaths {
         GuardPaths {
-            lock: run.join("guard.lock"),
+            // A guard of 0.4.0 may still hold `guard.lock`, and does not know the pods' common cgroup.
+            lock: run.join("guard-2.lock"),
             deadlines: run.join("leases.json"),
             pods: run.join("pods"),
         }

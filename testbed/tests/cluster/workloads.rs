@@ -5,6 +5,7 @@ pub mod controller_effects;
 pub mod controllers;
 pub mod devices;
 pub mod jobs;
+mod memory;
 pub mod node_resources;
 pub mod pod_features;
 pub mod pod_lifecycle;

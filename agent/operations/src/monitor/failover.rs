@@ -3,6 +3,8 @@
 //! Adds the quorum and the data to the prediction of [`control::forecast`]. It works on a snapshot in the blocking
 //! pool, one check at a time, so the API and the controllers are not delayed.
 
+mod memory;
+
 use std::collections::BTreeSet;
 
 use agent_cluster::clock;
@@ -23,11 +25,17 @@ use control::health::{Health, nodes_with_health};
 use raft_store::{Members, NodeId};
 use tokio::sync::{Semaphore, oneshot};
 
+use super::Monitor;
+
 /// A check takes a core and a copy of the state.
 static CHECK_SLOT: Semaphore = Semaphore::const_new(1);
 
 /// Checks the named nodes, or all if there are none. Uses the local state if there is no quorum.
-pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCheck, ApiError> {
+pub async fn check(
+    images: &Images,
+    monitor: &Monitor,
+    names: &BTreeSet<&str>,
+) -> Result<FailoverCheck, ApiError> {
     let cluster = &images.cluster;
     let permit = CHECK_SLOT.acquire().await;
     let view = if cluster.store.leader().is_some() { cluster.store.linearizable_view().await } else { None };
@@ -56,6 +64,11 @@ pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCh
         .filter_map(start_failure)
         .collect();
 
+    let reachable = members.iter().filter(|member| up_nodes.contains(&member.node_id()));
+    let reachable: Vec<String> = reachable.map(|member| member.name.clone()).collect();
+    let usage = monitor.usage_of(reachable.clone()).await;
+    let is_measured = usage.len() == reachable.len();
+
     members.retain(|member| names.is_empty() || names.contains(member.name.as_str()));
     let survey = Survey::of(images, view.clone()).await;
     let now = Now { millis: clock::millis(), wall: clock::agreed() };
@@ -65,6 +78,7 @@ pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCh
     clock::blocking(move || {
         let _permit = permit;
         let mut forecaster = Forecaster::new(view.clone(), now, network, eviction_pause::is_on(&view));
+        let memory = is_measured.then(|| memory::Usage::of(&view, &usage));
         let predict = |member: Member| {
             let LastCopies { mut images, unconfirmed_images, volumes, .. } =
                 report::last_copies(&survey, &member.name);
@@ -75,6 +89,7 @@ pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCh
                 backups.as_ref().filter(|settings| settings.node.as_ref() == Some(&member.name));
             forecaster.predict(NodeForecast {
                 backup_repository: hosted_backups.map(|settings| settings.location.clone()),
+                memory: memory.as_ref().and_then(|memory| memory.without(&member.name)),
                 node: member.name,
                 quorum,
                 volumes,

@@ -26,6 +26,8 @@ use super::{Builder, Host, seeded_cache, ssh};
 use crate::pods::{limits, spec};
 
 const STEP_NAME: &str = "build";
+/// The exit code after SIGKILL.
+const KILLED: i32 = 137;
 
 /// What a step's mounts need while it runs.
 struct MountResources {
@@ -95,7 +97,8 @@ async fn run_in_pod(
     });
 
     let exit = ssh::serve_during(host, std::mem::take(&mut resources.ssh_sockets), step_exit).await?;
-    if exit.oom_killed {
+    let has_pressure = host.builder.images.cluster.memory_pressure.borrow().is_some();
+    if exit.oom_killed || (exit.code == KILLED && has_pressure) {
         return Err(io::Error::other("the command was killed: the node ran out of memory"));
     }
     if exit.code != 0 {
@@ -131,6 +134,7 @@ async fn create_sandbox(host: &Host, uid: &PodUid, network: Option<&str>) -> io:
     let address = addresses.allocate(uid.as_str(), block).map_err(io::Error::other)?;
     let mut spec = spec::sandbox(&pod, &address.to_string(), STEP_NAME, "", cluster.network())
         .map_err(io::Error::other)?;
+    spec.shares_memory_limit = agent_cluster::memory::is_protected(&cluster.store.view());
     if host.user.is_some() {
         spec.pids_limit = limits::pids_limit(&pod, cluster.config.pod_max_pids).map_err(io::Error::other)?;
     }

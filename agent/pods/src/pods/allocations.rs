@@ -10,7 +10,7 @@ use runtime::ids::PodUid;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Amounts {
     cpu_millis: i64,
-    memory_bytes: i64,
+    pub memory_bytes: i64,
 }
 
 impl Amounts {

@@ -68,18 +68,20 @@ pub fn cgroup_parent(uids: &BTreeSet<String>) -> Option<String> {
     of_pods(uids).into_iter().min_by_key(|process| process.is_shim).map(|process| process.cgroup_parent)
 }
 
-/// Parses a line of `/proc/PID/cgroup` that ends in `PARENT/podUID/CONTAINER` or `PARENT/shimUID`.
+/// Parses a line of `/proc/PID/cgroup` that ends in `PARENT/[limited/]podUID/CONTAINER` or `PARENT/shimUID`.
 fn pod_process_of_cgroup(pid: i32, line: &str, uids: &BTreeSet<String>) -> Option<PodProcess> {
     // A line is `ID:CONTROLLERS:PATH`.
     let path = line.splitn(3, ':').nth(2)?;
     path.match_indices('/').find_map(|(slash_index, _)| {
         let name = path[slash_index + 1..].split('/').next()?;
         let uid = name.strip_prefix("pod").or_else(|| name.strip_prefix("shim"))?;
-        uids.contains(uid).then(|| PodProcess {
-            pid,
-            cgroup_parent: path[..slash_index].into(),
-            is_shim: name.starts_with("shim"),
-        })
+        let is_shim = name.starts_with("shim");
+
+        let parent = &path[..slash_index];
+        let above_group = parent.rsplit_once('/').filter(|(_, last)| !is_shim && *last == runtime::POD_GROUP);
+        let cgroup_parent = above_group.map_or(parent, |(above, _)| above).into();
+
+        uids.contains(uid).then_some(PodProcess { pid, cgroup_parent, is_shim })
     })
 }
 
@@ -143,6 +145,7 @@ mod tests {
             pod_process_of_cgroup(7, line, &uids).map(|process| (process.cgroup_parent, process.is_shim))
         };
         assert_eq!(parent("4:cpu,cpuacct:/pods/skein/pod1-a/web"), Some(("/pods/skein".into(), false)));
+        assert_eq!(parent("0::/skein/limited/pod1-a/web"), Some(("/skein".into(), false)));
         assert_eq!(parent("0::/skein/shim1-a"), Some(("/skein".into(), true)));
         assert_eq!(parent("0::/kubepods/pod1-ab/web"), None);
         assert_eq!(parent("0::/"), None);

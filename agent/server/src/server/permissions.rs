@@ -231,6 +231,7 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         Endpoint::RevokeJoinToken(_) | Endpoint::RevokeAllJoinTokens => skein("delete", "cluster/jointokens"),
         Endpoint::SetVoters => skein("update", "cluster/voters"),
         Endpoint::SetTimeoutFactor => skein("update", "cluster/timeout-factor"),
+        Endpoint::SetMemoryProtection => skein("update", "cluster/memory-protection"),
         Endpoint::GetApiAddress => skein("get", "cluster/apiaddress"),
         Endpoint::SetApiAddress => skein("update", "cluster/apiaddress"),
         Endpoint::GetEncryption => skein("get", "cluster/encryption"),

@@ -135,9 +135,10 @@ async fn dispatch(
 
         Endpoint::ClusterStatus => status::handle(cluster, &server.lifecycle).await,
         Endpoint::History => http::reply(200, &history::entries(&cluster.store.view())),
-        Endpoint::Failover => {
-            http::reply(200, &failover::check(&server.images, &query.all("node").collect()).await?)
-        }
+        Endpoint::Failover => http::reply(
+            200,
+            &failover::check(&server.images, &server.monitor, &query.all("node").collect()).await?,
+        ),
         Endpoint::Doctor => check_cluster(server, caller, query.is_true("joined")).await,
         Endpoint::CheckNetwork => network::check(cluster, &server.fabric).await,
         Endpoint::Subnets => network::subnets(),
@@ -147,6 +148,7 @@ async fn dispatch(
         Endpoint::RevokeAllJoinTokens => join_tokens::revoke_all(cluster).await,
         Endpoint::SetVoters => maintenance::pin_voters(&cluster.store, request).await,
         Endpoint::SetTimeoutFactor => maintenance::set_timeout_factor(&cluster.store, request).await,
+        Endpoint::SetMemoryProtection => maintenance::set_memory_protection(&cluster.store, request).await,
         Endpoint::GetApiAddress => api_address::get(cluster).await,
         Endpoint::SetApiAddress => api_address::change(cluster, request).await,
         Endpoint::GetEncryption => encryption::status(cluster).await,

@@ -34,7 +34,8 @@ use std::process::ExitCode;
 use api::members::parse_address;
 use api::skein_v1::copies::ImageHealth;
 use api::skein_v1::{
-    self, Endpoint, InitRequest, JoinRequest, RecoveryKey, SetupSupport, TimeoutFactor, VoterCount,
+    self, Endpoint, InitRequest, JoinRequest, MemoryProtection, RecoveryKey, SetupSupport, TimeoutFactor,
+    VoterCount,
 };
 use clap::{Args, Subcommand};
 use serde_json::Value;
@@ -335,6 +336,11 @@ pub enum Cluster {
         /// 1 to 6; 'skein doctor' recommends a value.
         factor: Option<u32>,
     },
+    /// Show or change whether each node reserves memory for itself, and evicts pods that use too much.
+    MemoryProtection {
+        #[arg(value_parser = ["on", "off"])]
+        state: Option<String>,
+    },
     /// Show or set a virtual IP for the API, which moves to another node when its node fails.
     ApiAddress(api_address::ApiAddress),
     /// Manage extra DNS names and IP addresses in the API's certificates.
@@ -351,6 +357,27 @@ pub enum Cluster {
     /// Show or change which unused images are removed automatically. An image must exceed both --keep (0 unless set)
     /// and --unused-for (1h unless set).
     ImageRetention(image_retention::ImageRetention),
+}
+
+async fn memory_protection(client: &Client, wanted: Option<bool>) -> Result<(), CommandError> {
+    let status: ClusterStatus = client.fetch(&Endpoint::ClusterStatus.path()).await?;
+    let was_enabled = status.memory_protection == Some(true);
+
+    if let Some(enabled) = wanted {
+        if status.memory_protection.is_none() {
+            let message =
+                "memory protection is available once all nodes are upgraded: see 'skein cluster status'";
+            return Err(CommandError::Failed(message.into()));
+        }
+        client.put::<Value>(&Endpoint::SetMemoryProtection.path(), &MemoryProtection { enabled }).await?;
+    }
+
+    let is_enabled = wanted.unwrap_or(was_enabled);
+    println!("Memory protection: {}", if is_enabled { "on" } else { "off" });
+    if is_enabled && !was_enabled {
+        println!("It covers a running pod once that is recreated, as by 'skein rollout restart'.");
+    }
+    Ok(())
 }
 
 impl Cluster {
@@ -385,6 +412,9 @@ impl Cluster {
 
                 println!("Timeout factor: {}", setting.factor);
                 Ok(())
+            }
+            Cluster::MemoryProtection { state } => {
+                memory_protection(client, state.map(|state| state == "on")).await
             }
             Cluster::ApiAddress(address) => address.run(client).await,
             Cluster::TlsSan(names) => names.run(client).await,

@@ -2,7 +2,7 @@
 
 import type { ComponentChildren } from "preact";
 import { refresh, useReport } from "../api/report";
-import { count, groupBy } from "../model/format";
+import { bytes, count, groupBy } from "../model/format";
 import type { Health } from "../model/health";
 import { Badge, Card, Link, Note, Page } from "../ui/basics";
 
@@ -40,12 +40,14 @@ interface Forecast {
   volumes: string[];
   images: string[];
   backupRepository?: string;
+  memory?: { neededBytes: number; freeBytes: number };
 }
 
 const QUORUM: Health = { tone: "bad", label: "Quorum" };
 const OUTAGE: Health = { tone: "bad", label: "Outage" };
 const CAPACITY: Health = { tone: "warn", label: "Capacity" };
 const DATA: Health = { tone: "warn", label: "Data" };
+const MEMORY: Health = { tone: "warn", label: "Memory" };
 const INTERRUPTION: Health = { tone: "idle", label: "Interruption" };
 const DEGRADED: Health = { tone: "warn", label: "Degraded" };
 
@@ -124,6 +126,11 @@ function NodeCard(forecast: Forecast) {
     forecast.backupRepository && (
       <Effect key="backups" risk={DATA} reason={forecast.backupRepository}>
         The backup repository is on this node
+      </Effect>
+    ),
+    forecast.risks.includes("memory") && forecast.memory && (
+      <Effect key="memory" risk={MEMORY} reason={`They have ${bytes(forecast.memory.freeBytes)} left together`}>
+        Its pods use {bytes(forecast.memory.neededBytes)}, and would overload the other nodes
       </Effect>
     ),
   ].filter(Boolean);

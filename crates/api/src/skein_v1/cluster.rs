@@ -32,6 +32,9 @@ pub struct ClusterStatus<Images> {
     pub network: ClusterNetwork,
     /// Zero from an agent that does not have the setting.
     pub timeout_factor: u32,
+    /// Absent before cluster version 8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_protection: Option<bool>,
     pub advice: Option<String>,
     pub images: Images,
     pub keyring: KeyringStatus,
@@ -351,6 +354,12 @@ impl std::fmt::Display for NodeAddress {
 #[derive(Serialize, Deserialize)]
 pub struct TimeoutFactor {
     pub factor: u32,
+}
+
+/// Request and response of `PUT memory-protection`.
+#[derive(Serialize, Deserialize)]
+pub struct MemoryProtection {
+    pub enabled: bool,
 }
 
 /// Request of `POST join`.

@@ -64,6 +64,20 @@ pub struct NodeForecast {
     /// The directory of the backup repository, if it is on this node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_repository: Option<String>,
+    /// Absent if a node has not reported its usage.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory: Option<MemoryForecast>,
+}
+
+/// Whether the other nodes have the memory that a node's pods use now, whatever those request.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct MemoryForecast {
+    pub fits: bool,
+    /// What the pods use that would be replaced.
+    pub needed_bytes: u64,
+    /// What the nodes that take new pods have left together.
+    pub free_bytes: u64,
 }
 
 /// The values of [`NodeForecast::risks`].
@@ -78,7 +92,9 @@ pub mod risk {
     pub const DATA: &str = "data";
     /// A workload loses all replicas, and returns by itself.
     pub const INTERRUPTION: &str = "interruption";
-    pub const ALL: [&str; 5] = [QUORUM, OUTAGE, CAPACITY, DATA, INTERRUPTION];
+    /// The pods use more memory than the other nodes have left.
+    pub const MEMORY: &str = "memory";
+    pub const ALL: [&str; 6] = [QUORUM, OUTAGE, CAPACITY, DATA, INTERRUPTION, MEMORY];
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Serialize, Deserialize)]

@@ -84,6 +84,7 @@ endpoints! {
     RevokeAllJoinTokens = DELETE ["tokens"];
     SetVoters = PUT ["voters"];
     SetTimeoutFactor = PUT ["timeout-factor"];
+    SetMemoryProtection = PUT ["memory-protection"];
     GetApiAddress = GET ["api-address"];
     SetApiAddress = PUT ["api-address"];
     GetEncryption = GET ["encryption"];

@@ -171,10 +171,14 @@ impl Subject<'_> {
                 .remedy("Check the unit of its resources.limits.memory: 128Mi is mebibytes, and 128m a fraction of a byte")
         } else if exit.reason() == "OOMKilled" {
             let limit = self.spec.resources().limits().get("memory").and_then(|limit| limit.json().as_str());
+            let remedy = if limit.is_some() {
+                "Raise its resources.limits.memory, or make the program use less"
+            } else {
+                "It has no limit, so its node had no memory left. Set its resources.requests.memory, or make the program use less"
+            };
             let limit = limit.map(|limit| format!(", at its limit of {limit}")).unwrap_or_default();
 
-            Cause::failing("OutOfMemory", &format!("{title} ran out of memory{limit}"))
-                .remedy("Raise its resources.limits.memory, or make the program use less")
+            Cause::failing("OutOfMemory", &format!("{title} ran out of memory{limit}")).remedy(remedy)
         } else if exit.reason() == "ContainerCannotRun" {
             Cause::failing("CommandCannotRun", &format!("{title} cannot run its command: {}", exit.message()))
                 .remedy("Check that the command exists in the image, is executable, and fits the node's architecture. \

@@ -88,11 +88,11 @@ impl Cgroups {
 }
 
 /// Returns zero for anything that is not a number, including `max`.
-fn parse_number(text: &str) -> u64 {
+pub(super) fn parse_number(text: &str) -> u64 {
     text.trim().parse().unwrap_or(0)
 }
 
-fn stat_field(text: &str, name: &str) -> u64 {
+pub(super) fn stat_field(text: &str, name: &str) -> u64 {
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.and_then(|number| number.trim().parse().ok()).unwrap_or(0)
 }

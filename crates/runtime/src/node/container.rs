@@ -359,6 +359,12 @@ async fn create_and_start(
         inner.cgroups.limit_pids(uid, limit).map_err(PrepareError::from)?;
     }
 
+    let memory_limit = *inner.memory_limit.lock();
+    if memory_limit.is_some() {
+        // The next call of `limit_pod_memory` reports a failure.
+        let _ = inner.cgroups.configure_group(memory_limit);
+    }
+
     // The cgroup exists now, so the guard covers any delay after this check.
     if inner.is_frozen(uid) {
         return Err(StartError::Frozen);

@@ -41,6 +41,9 @@ pub struct PodSpec {
     /// False for a pod that was set up by an agent whose HTTP probes took a redirect for a success: they still do.
     #[serde(default)]
     pub has_probe_redirects: bool,
+    /// Whether a new sandbox is put under the memory limit of all pods.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shares_memory_limit: bool,
     /// The limit on processes and threads across all its containers.
     #[serde(default)]
     pub pids_limit: Option<u64>,
@@ -127,6 +130,7 @@ impl PodSpec {
             has_group_oom_kill: true,
             has_named_apparmor: true,
             has_probe_redirects: true,
+            shares_memory_limit: false,
             pids_limit: None,
             host_pid: false,
             shared_pid: false,

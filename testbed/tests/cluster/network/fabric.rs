@@ -261,10 +261,8 @@ fn reset_removes_only_skeins_state() {
 fn probed_deployment(version: u32) -> Value {
     let mut app = web_deployment("web", 3);
     let line = "trap 'exit 0' TERM; httpd -f -p 8080 -h /www & wait";
-    // Without a CPU request, a server on a saturated machine gets no time while another pod starts.
     app["spec"]["template"]["spec"] = json!({"terminationGracePeriodSeconds": 30, "containers": [{
         "name": "c", "image": "small:1", "command": ["sh", "-c", line], "env": [{"name": "V", "value": version.to_string()}],
-        "resources": {"requests": {"cpu": "400m"}},
         "readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1},
     }]});
 

@@ -36,7 +36,7 @@ fn pod_uid(world: &World, name: &str) -> String {
 /// The `pids.max` of a running pod's cgroup, on cgroup v1 or v2.
 fn pid_limit(world: &World, name: &str) -> String {
     until_exec_succeeds(world, name, "true");
-    let file = format!("{}/pod{}/pids.max", world.host(0).cgroup_parent(), pod_uid(world, name));
+    let file = format!("{}/limited/pod{}/pids.max", world.host(0).cgroup_parent(), pod_uid(world, name));
     let read = format!("cat /sys/fs/cgroup/pids{file} || cat /sys/fs/cgroup{file}");
     world.run(0, &["sh", "-c", &read]).trim().into()
 }

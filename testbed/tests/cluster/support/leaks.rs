@@ -9,7 +9,7 @@ for p in /proc/[0-9]*; do read -r name < $p/comm && echo "process $name"; done 2
 while read -r _ target _; do echo "mount $target"; done < /proc/mounts
 ip -o link | while read -r _ name _; do echo "interface ${name%%@*}"; done
 ip route | while read -r route; do echo "route $route"; done
-find /sys/fs/cgroup"$1" /sys/fs/cgroup/*"$1" -mindepth 1 -type d 2>/dev/null
+find /sys/fs/cgroup"$1" /sys/fs/cgroup/*"$1" -mindepth 1 -type d ! -name limited 2>/dev/null
 find /run/skein /var/lib/skein/pods /var/lib/skein/staging -path /var/lib/skein/pods/.deleted -prune -o -print 2>/dev/null
 find /var/log/pods /var/log/containers -maxdepth 1 -type l 2>/dev/null
 true # a file may vanish while find runs

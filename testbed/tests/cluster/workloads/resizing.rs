@@ -27,7 +27,7 @@ pub fn limits(world: &World, name: &str) -> [u64; 2] {
 /// The CPU weight of the pod's own cgroup.
 fn pod_weight(world: &World, name: &str) -> u64 {
     let uid = world.get(0, "pod", name)["metadata"]["uid"].clone();
-    let path = format!("{}/pod{}", world.host(0).cgroup_parent(), uid.as_str().unwrap());
+    let path = format!("{}/limited/pod{}", world.host(0).cgroup_parent(), uid.as_str().unwrap());
     let line = format!("cat /sys/fs/cgroup{path}/cpu.weight || cat /sys/fs/cgroup/cpu{path}/cpu.shares");
 
     sh(world, 0, &line).trim().parse().unwrap()

@@ -32,6 +32,7 @@ pub const LAYERS: &[(&str, &[&str])] = &[
             "slots",
             "hardware",
             "config",
+            "memory",
             "metrics",
             "client_limits",
             "restart",

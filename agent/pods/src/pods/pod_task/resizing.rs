@@ -1,7 +1,7 @@
 //! Carries out a pod's resize: asks the node for room, and changes the cgroups. [`crate::pods::sizes`] decides.
 
 use agent_cluster::events::Report;
-use agent_cluster::hardware;
+use agent_cluster::{hardware, memory};
 use agent_cores::pods::{fields, plan};
 use api::typed::Pod;
 use api::{Object, containers};
@@ -64,7 +64,8 @@ impl PodTask {
             return allocated_pod;
         }
 
-        let capacity = Amounts::of_node(hardware::cpus(), hardware::memory_bytes());
+        let memory_bytes = memory::allocatable_bytes(&self.cluster.store.view(), &self.cluster.config);
+        let capacity = Amounts::of_node(hardware::cpus(), memory_bytes);
         let result = self.shared.resize(&self.uid, Amounts::requested_by(&pod), capacity);
         let previous_shortage = std::mem::replace(&mut self.sizes.shortage, result.err());
 

@@ -56,6 +56,7 @@ impl PodTask {
         self.join_namespaces(pod, &sandbox, &mut spec).await.map_err(ActionError::Sandbox)?;
         spec.shm_size = sandbox.shm_size;
         spec.runtime_handler = runtime_handler;
+        spec.shares_memory_limit = agent_cluster::memory::is_protected(&self.cluster.store.view());
         spec.namespace_uid =
             agent_disks::disks::deleted_logs::namespace_uid_of(&self.cluster.store.view(), pod);
 

@@ -60,6 +60,7 @@ impl TestPod {
         let pod = Object(json!({"metadata": {"name": NAME, "namespace": NAMESPACE}}));
         let mut spec = PodSpec::new(uid.clone(), NAMESPACE, NAME);
         spec.pids_limit = limits::pids_limit(&pod, cluster.config.pod_max_pids).map_err(io::Error::other)?;
+        spec.shares_memory_limit = agent_cluster::memory::is_protected(&cluster.store.view());
         self.create_sandbox(&pod, spec).await?;
 
         let name = ContainerName::new(NAME).map_err(io::Error::other)?;

@@ -21,7 +21,7 @@ pub const DOCKER_SOCKET_PATHS: [&str; 2] = ["/run/docker.sock", "/var/run/docker
 
 /// The entries of the run directory that would otherwise be created readable, or were by an earlier release.
 const RUN_DIRECTORIES: [&str; 7] = ["addresses", "ipcns", "netns", "nfs", "pods", "replicated", "utsns"];
-const RUN_FILES: [&str; 3] = ["agent.lock", "guard.lock", "runtime.lock"];
+const RUN_FILES: [&str; 4] = ["agent.lock", "guard.lock", "guard-2.lock", "runtime.lock"];
 const PRIVATE_MODE: u32 = 0o700;
 /// The group may pass through the directory, but not list it.
 const GROUP_MODE: u32 = 0o710;

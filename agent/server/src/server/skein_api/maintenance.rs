@@ -69,6 +69,22 @@ pub async fn set_timeout_factor(store: &Store, request: Request<Incoming>) -> Re
     http::reply(200, &setting)
 }
 
+pub async fn set_memory_protection(store: &Store, request: Request<Incoming>) -> Reply {
+    let setting: api::skein_v1::MemoryProtection = super::read_json(request).await?;
+
+    let view = store.linearizable_view().await.ok_or_else(agent_objects::objects::no_leader)?;
+    if agent_cluster::memory::setting(&view).is_none() {
+        return Err(ApiError::BadRequest(
+            "memory protection is available once all nodes are upgraded: see 'skein cluster status'".into(),
+        ));
+    }
+
+    let plan =
+        TransactionBuilder::new().put(agent_cluster::memory::PROTECTION_KEY, setting.enabled.to_string());
+    store.transact(plan.build(), None).await.map_err(write_error)?;
+    http::reply(200, &setting)
+}
+
 /// Previews a recovery, or performs it.
 pub async fn recover(recovery: &Recovery, request: Request<Incoming>) -> Reply {
     let RecoverRequest { lost, really } = read_lenient(request).await?;

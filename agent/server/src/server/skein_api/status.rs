@@ -117,6 +117,7 @@ pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         version: versions::status(&view),
         network: *cluster.network(),
         timeout_factor: agent_members::members::timeout_factor::read_factor(&view),
+        memory_protection: agent_cluster::memory::setting(&view),
         advice: quorum_advice(cluster, lifecycle, &view, replica.leader),
         images: report::image_health(&view, &suspects),
         keyring: keyring_status(&view, replica.leader, name_of),

@@ -229,6 +229,12 @@ impl Planner<'_> {
             self.add("snapshots", &old.snapshots, &snapshots, request(Endpoint::SetSnapshotSchedule, body));
         }
 
+        if let Some(enabled) = updated(&new.memory_protection, &old.memory_protection) {
+            let operation =
+                request(Endpoint::SetMemoryProtection, api::skein_v1::MemoryProtection { enabled });
+            self.add("memoryProtection", &old.memory_protection, &enabled, operation);
+        }
+
         if let Some(enabled) = updated(&new.drills, &old.drills) {
             let operation = request(Endpoint::SetDrillSettings, DrillSettings { enabled });
             self.add("drills", &old.drills, &enabled, operation);

@@ -139,6 +139,7 @@ async fn read_base(client: &Client) -> Result<(Value, ClusterStatus), CommandErr
     value["settings"] = json!({
         "voters": status.voters_pinned.map_or(json!("auto"), Value::from),
         "timeoutFactor": status.timeout_factor.max(1),
+        "memoryProtection": status.memory_protection,
     });
 
     Ok((value, status))

@@ -90,6 +90,8 @@ mappings! {
         "snapshots" => snapshots: Option<Snapshots>,
         /// Webhooks for the cluster's problems.
         "notifications" => notifications: Option<Notifications>,
+        /// Reserves memory on each node, and evicts pods that use too much.
+        "memoryProtection" => memory_protection: Option<bool>,
         /// Allows 'skein chaos'.
         "drills" => drills: Option<bool>,
         /// Which unused images are removed.

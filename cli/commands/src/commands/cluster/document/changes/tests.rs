@@ -44,7 +44,7 @@ fn a_new_cluster_gets_every_setting_and_a_second_pass_none() {
 
     assert_eq!(
         titles(&plan(&document, &secrets, &Live::NONE).unwrap()),
-        "timeoutFactor voters addresspool/lan rebalancing snapshots drills imageRetention receiver/chat heartbeat \
+        "timeoutFactor voters addresspool/lan rebalancing snapshots memoryProtection drills imageRetention receiver/chat heartbeat \
          backups encryption rebootWindow tlsNames authentication apiAddress"
     );
     assert_eq!(titles(&plan(&document, &secrets, &example_cluster()).unwrap()), "");

@@ -180,7 +180,10 @@ pub fn rename(user: &mut User) -> Option<()> {
 pub fn scale(user: &mut User) -> Option<()> {
     let name = user.choose_service(|_| true)?;
     let Service { replicas: old_count, storage, .. } = user.model.services[&name].clone();
-    let replicas = user.choose((0..=storage.max_replicas()).filter(|count| *count != old_count))?;
+
+    // A service without pods is the one that looks unused.
+    let highest_count = if old_count > 0 && user.rng.random_bool(0.5) { 0 } else { storage.max_replicas() };
+    let replicas = user.choose((0..=highest_count).filter(|count| *count != old_count))?;
 
     user.model.services.get_mut(&name)?.replicas = replicas;
     user.script.run(format!("skein stack scale {STACK} {name}={replicas}"));

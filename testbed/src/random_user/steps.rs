@@ -15,8 +15,9 @@ use super::script::{Action, Command, Expected, Script};
 use crate::cluster::BUSYBOX;
 
 const APP: &str = include_str!("app.sh");
-/// A slow version is ready this long after its build, so that only its first start is slow.
-const SLOW_START_SECONDS: u32 = 25;
+/// A slow version is ready this long after its build, so that only its first start is slow. That outlasts the half
+/// minute in which another service crashes and is rolled back.
+const SLOW_START_SECONDS: u32 = 55;
 
 #[derive(Debug)]
 pub struct Kind {

@@ -305,6 +305,13 @@ async fn create_and_start(
         files::remove_tree(&task_pod.paths.oci_state(&task_spec.name, task_spec.attempt))
             .map_err(prepare::failed_to("remove the OCI runtime's state of a failed start"))?;
 
+        // The OCI runtime then fails to create its cgroup too, and the next attempt joins again.
+        if pod_spec.shares_memory_limit
+            && let Err(error) = task_inner.cgroups.join_group(&pod_spec.uid)
+        {
+            tracing::warn!(pod = %pod_spec.uid, %error, "cannot put the pod under the common memory limit");
+        }
+
         image_volumes::record(&task_pod, &task_spec)
             .map_err(prepare::failed_to("record the volumes' images"))?;
         prepare::prepare(&task_inner, &pod_spec, &task_spec, target_pid)

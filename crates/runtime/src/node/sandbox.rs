@@ -132,10 +132,6 @@ pub(super) fn failed_to(uid: &PodUid, action: &'static str) -> impl FnOnce(io::E
 fn create_sandbox(inner: &Inner, spec: &PodSpec) -> Result<(), SandboxError> {
     let uid = &spec.uid;
     write_files(inner, spec).map_err(failed_to(uid, "write its files"))?;
-    if spec.shares_memory_limit {
-        inner.cgroups.join_group(uid)?;
-    }
-
     namespaces::pin(&inner.paths, spec).map_err(failed_to(uid, "create its namespaces"))?;
 
     let shm = inner.paths.pod(uid).shm();

@@ -41,7 +41,7 @@ pub struct PodSpec {
     /// False for a pod that was set up by an agent whose HTTP probes took a redirect for a success: they still do.
     #[serde(default)]
     pub has_probe_redirects: bool,
-    /// Whether a new sandbox is put under the memory limit of all pods.
+    /// Whether its first container puts it under the memory limit of all pods.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shares_memory_limit: bool,
     /// The limit on processes and threads across all its containers.

@@ -36,7 +36,7 @@ spec:
           command: [sh, -c, 'while :; do cat /proc/uptime >>/srv/beats; sleep 0.2; done']
           volumeMounts: [{name: srv, mountPath: /srv}]
 YAML
-    pod within "host$1" '(head -c 100000000 /dev/zero; sleep 1000000) | tail' \
+    pod within "host$1" '(dd if=/dev/zero bs=1M count=95; sleep 1000000) | tail' \
         'terminationGracePeriodSeconds: 1' 'resources: {requests: {memory: 128Mi}}'
 
     started fenced-0
@@ -54,7 +54,7 @@ check_pressure() {
     term=$(raft_term)
     start_bystanders "$leader"
 
-    pod copier "host$leader" 'for round in 1 2; do head -c 700000000 /dev/zero >/file; cat /file >/dev/null; done' \
+    pod copier "host$leader" 'for round in 1 2; do dd if=/dev/zero of=/file bs=1M count=700; dd if=/file of=/dev/null bs=1M; done' \
         'restartPolicy: Never' 'resources: {limits: {memory: 2Gi}, requests: {memory: 1Mi}}'
     within 120 "the copies end" on 1 'skein get pod copier | grep -qvE "NAME|Running|Pending|Creating"'
     expect "pressure: a pod that copies large files" "$(field copier .status.phase)" Succeeded
@@ -74,7 +74,7 @@ check_pressure() {
         "$(on 1 'skein why -A || true' | awk '/leak-host/ && /OutOfMemory|Evicted|was stopped/ { found = "yes" } END { print found }')" yes
     testbed heal >/dev/null
 
-    on "$leader" 'mkdir -p large && cat >large/Dockerfile' <<<$'FROM busybox:1\nRUN head -c 2000000000 /dev/zero | tail'
+    on "$leader" 'mkdir -p large && cat >large/Dockerfile' <<<$'FROM busybox:1\nRUN dd if=/dev/zero bs=1M count=2000 | tail'
     expect "pressure: a large build" "$(refusal on "$leader" skein build large | grep -c 'the node ran out of memory')" 1
 
     expect "pressure: the term" "$(raft_term)" "$term"

@@ -25,7 +25,7 @@ impl Nodes {
             format!("while :; do dd if=/dev/zero bs=1M count={rate} 2>/dev/null; sleep 1; done | tail");
         let pod = json!({
             "apiVersion": "v1", "kind": "Pod",
-            "metadata": {"generateName": format!("leak-{}-", host.name()), "labels": {LABEL: "true"}},
+            "metadata": {"name": format!("leak-{}", host.name()), "labels": {LABEL: "true"}},
             "spec": {
                 "nodeName": host.name(), "restartPolicy": "Never", "terminationGracePeriodSeconds": 2,
                 "containers": [{"name": "leak", "image": BUSYBOX, "command": ["sh", "-c", line]}],

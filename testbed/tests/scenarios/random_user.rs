@@ -50,4 +50,9 @@ mod slow {
     fn dry_run_of_an_apply_lists_the_config_map_that_it_prunes() {
         expect_pass("preview", "apply apply preview apply apply");
     }
+
+    #[test]
+    fn rollback_after_a_reboot_returns_to_the_revision_that_ran() {
+        expect_pass("reboot", "add-service:37332 deploy:2 undo-service kill:61600 deploy-broken:58805");
+    }
 }

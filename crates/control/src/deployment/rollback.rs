@@ -7,13 +7,14 @@
 use api::Object;
 use api::annotations::{ROLLBACK, ROLLED_BACK};
 use api::typed::ConditionStatus::{False, True, Unknown};
-use api::typed::{ConditionStatus, Deployment, ReplicaSet};
+use api::typed::{ConditionStatus, ContainerStatus, Deployment, ReplicaSet};
 use jiff::{SignedDuration, Timestamp};
 
 use super::{REVISION, Rollout, Set, status, template_without_hash};
 use crate::cache::PodRef;
 use crate::conditions::{self, Condition};
 use crate::features;
+use crate::nodes;
 use crate::pod::container_statuses;
 use crate::revision_images::{self, LAST_IMAGES};
 use crate::step::Step;
@@ -22,6 +23,8 @@ use crate::wrong_clock;
 /// The annotation that marks the last good ReplicaSet.
 pub const TARGET: &str = "skein.dev/rollback-target";
 const CHANGE_CAUSE: &str = "kubernetes.io/change-cause";
+/// The reason of a container that ended with its node or its shim.
+const INTERRUPTED: &str = "ShimLost";
 /// A container that exits again after this many restarts is in a crash loop.
 const CRASH_LOOP_RESTARTS: i64 = 3;
 /// How long after a rollout has completed a crash loop still counts as its failure.
@@ -93,12 +96,26 @@ fn was_good(rollout: &Rollout<'_>, previous: &Set, is_observed: bool) -> bool {
     let is_complete = progressing == Some(status::COMPLETE)
         || (progressing == Some(status::PAUSED)
             && previous.pod_counts.available >= rollout.replicas().max(1));
-    let is_unstable = |(_, pod, info): PodRef<'_>| {
-        info.is_active()
-            && (!info.is_ready() || container_statuses(pod.object()).any(|status| status.restart_count() > 0))
-    };
+    let mut pods = rollout.cx.cache.pods_of(previous.object.uid());
 
-    is_complete && !(is_observed && rollout.cx.cache.pods_of(previous.object.uid()).any(is_unstable))
+    is_complete && !(is_observed && pods.any(|pod| is_unstable(rollout, pod)))
+}
+
+/// What a node's failure does to a pod says nothing about its revision.
+fn is_unstable(rollout: &Rollout<'_>, (_, pod, info): PodRef<'_>) -> bool {
+    let has_lost_node = !info.node.is_empty() && nodes::is_unreachable(rollout.cx.cache, &info.node);
+    if !info.is_active() || has_lost_node {
+        return false;
+    }
+
+    let was_interrupted = |status: &ContainerStatus<'_>| {
+        let exit = status.state().terminated();
+        let last_exit = if exit.exists() { exit } else { status.last_state().terminated() };
+        last_exit.reason() == INTERRUPTED
+    };
+    let (interrupted, others): (Vec<_>, Vec<_>) = container_statuses(pod.object()).partition(was_interrupted);
+
+    others.iter().any(|status| status.restart_count() > 0) || (!info.is_ready() && interrupted.is_empty())
 }
 
 /// When the observation of a completed rollout ends.

@@ -175,6 +175,23 @@ fn revision_that_crashed_is_not_a_target() {
 }
 
 #[test]
+fn revision_that_only_a_reboot_has_restarted_is_a_target() {
+    let mut fixture = with_running_deployment("RollingUpdate");
+    deploy(&mut fixture, "good", true);
+    fixture.converge();
+
+    let pod = fixture.active_pods().remove(0);
+    fixture.set_pod_status(&pod, "Running", false);
+    let status = json!({"name": "c", "restartCount": 1, "lastState": {"terminated": {"reason": "ShimLost"}}});
+    fixture.change("Pod", pod.name(), |pod| pod.set(&["status", "containerStatuses"], json!([status])));
+    fixture.settle();
+
+    deploy(&mut fixture, "bad", true);
+    fixture.advance(40);
+    assert_eq!(image(&fixture), "good");
+}
+
+#[test]
 fn rollout_completed_in_the_future_is_not_observed() {
     let mut fixture = with_running_deployment("RollingUpdate");
     fixture.offset_clock(400);

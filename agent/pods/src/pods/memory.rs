@@ -2,19 +2,22 @@
 //!
 //! [`agent_cores::pods::memory`] decides. A leak that is faster than this meets the limit, where the kernel decides.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use agent_cluster::cluster::Cluster;
+use agent_cluster::events::Report;
 use agent_cluster::{clock, memory, store};
 use agent_cores::pods::memory::{Budget, Consumer, History, Role, choose_victim};
 use agent_cores::pods::plan;
 use agent_network::network::BUILD_STEP_PREFIX;
-use api::containers;
 use api::memory::EVICTION_MESSAGE;
 use api::typed::Pod;
+use api::{Object, containers};
 use runtime::ids::PodUid;
 use runtime::{PodMemory, Runtime};
+use tokio::task::JoinHandle;
 use tracing::warn;
 
 use super::allocations::Amounts;
@@ -34,6 +37,8 @@ struct Monitor {
     runtime: Arc<Runtime>,
     shared: Arc<Shared>,
     history: History<PodUid>,
+    /// The stops of Docker-style containers.
+    stops: BTreeMap<PodUid, JoinHandle<()>>,
     next_sample_ms: u64,
     next_eviction_ms: u64,
     pressure_ends_ms: u64,
@@ -48,6 +53,7 @@ pub(super) async fn run(cluster: Arc<Cluster>, runtime: Arc<Runtime>, shared: Ar
         runtime,
         shared,
         history: History::default(),
+        stops: BTreeMap::new(),
         next_sample_ms: 0,
         next_eviction_ms: 0,
         pressure_ends_ms: 0,
@@ -111,6 +117,8 @@ impl Monitor {
     }
 
     async fn relieve(&mut self, used: u64, budget: Budget) {
+        self.stops.retain(|_, stop| !stop.is_finished());
+
         let pods = self.runtime.pod_memory().await;
         let consumers: Vec<Consumer> = pods.iter().map(|pod| self.consumer(pod)).collect();
         let shortage = format!(
@@ -137,12 +145,46 @@ impl Monitor {
         self.report(Some(message));
         self.next_eviction_ms = clock::millis() + EVICTION_PAUSE_MS;
 
-        if role != Role::Build {
-            let usage = format!("The pod uses {} MiB, and requests {} MiB.", used >> 20, requested >> 20);
-            self.shared.evict(uid, format!("{EVICTION_MESSAGE} {usage}"));
-        } else if let Err(error) = self.runtime.kill_pod_without_waiting(uid).await {
-            warn!(%error, "cannot stop a build that uses too much memory");
+        if role == Role::Build {
+            if let Err(error) = self.runtime.kill_pod_without_waiting(uid).await {
+                warn!(%error, "cannot stop a build that uses too much memory");
+            }
+            return;
         }
+
+        let message = format!(
+            "{EVICTION_MESSAGE} The pod uses {} MiB, and requests {} MiB.",
+            used >> 20,
+            requested >> 20
+        );
+        match self.object_of(&pods[index]).filter(|pod| pod.annotation_is_true(containers::CONTAINER)) {
+            Some(container) => self.stop_container(&pods[index], &container, &message),
+            None => self.shared.evict(uid, message),
+        }
+    }
+
+    /// Its memory is freed with its processes, so it keeps its files, and its restart policy applies as after a crash.
+    fn stop_container(&mut self, measured: &PodMemory, pod: &Object, message: &str) {
+        Report::warning(Pod::KIND, pod, "Stopped", message).send_in_background(&self.cluster);
+
+        let runtime = self.runtime.clone();
+        let uid = measured.state.spec.uid.clone();
+        let names = Vec::from_iter(measured.state.containers.iter().map(|container| container.name.clone()));
+        let grace = Duration::from_secs(u64::try_from(containers::restart_grace_seconds(pod)).unwrap_or(0));
+
+        let stop = clock::spawn(async move {
+            if let Err(error) = runtime.stop_containers(&uid, &names, None, grace).await {
+                warn!(%error, "cannot stop a container that uses too much memory");
+            }
+        });
+        self.stops.insert(measured.state.spec.uid.clone(), stop);
+    }
+
+    fn object_of(&self, measured: &PodMemory) -> Option<Arc<Object>> {
+        let spec = &measured.state.spec;
+        let pod = store::get_shared(&self.cluster.store.view(), Pod::KIND, &spec.namespace, &spec.name);
+
+        pod.filter(|pod| pod.uid() == spec.uid.as_str())
     }
 
     fn consumer(&self, measured: &PodMemory) -> Consumer {
@@ -154,12 +196,13 @@ impl Monitor {
             return Consumer { role: Role::Build, ..consumer };
         }
 
-        let pod = store::get_shared(&self.cluster.store.view(), Pod::KIND, &spec.namespace, &spec.name);
-        let Some(pod) = pod.filter(|pod| pod.uid() == spec.uid.as_str()) else { return consumer };
+        let Some(pod) = self.object_of(measured) else { return consumer };
+        let is_stopping =
+            self.stops.contains_key(&spec.uid) || containers::stop_grace_seconds(&pod).is_some();
 
         let role = if measured.is_frozen {
             Role::Exempt
-        } else if plan::is_terminal(&pod) || containers::stop_grace_seconds(&pod).is_some() {
+        } else if plan::is_terminal(&pod) || is_stopping {
             Role::Leaving
         } else if api::priority::is_critical(&pod) {
             Role::Exempt

@@ -122,7 +122,11 @@ fn build_goes_first_and_containers_keep_their_files_or_their_pause() {
         "low on resource: memory",
     );
     until_prints(world, "skein inspect -f '{{.State.Status}}' paused stopped | xargs", "paused exited");
+    expect_exit(world, 0, "skein why stopped | cat", 0, "failing");
     expect_exit(world, 0, "skein cp stopped:/www/index.html /srv && cat /srv/index.html", 0, "hello");
+
+    sh(world, 0, "skein update --restart always stopped && skein start stopped");
+    until_prints(world, "skein inspect -f 'restarts: {{.RestartCount}}' stopped", "restarts: 1");
 }
 
 #[test]

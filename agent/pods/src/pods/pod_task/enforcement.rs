@@ -114,7 +114,7 @@ impl PodTask {
             }
             Ok(None) => {}
             Err(error) => {
-                warn!(pod = pod.name(), %error, "cannot stop a container that uses too much disk space or memory")
+                warn!(pod = pod.name(), %error, "cannot stop a container that uses too much disk space")
             }
         }
 

@@ -138,6 +138,10 @@ fn causes(reader: &Reader<'_>, pod: &Object) -> Vec<Cause> {
         _ if pod.is_deleting() => vec![termination_cause(reader, pod)],
         PodPhase::Succeeded => Vec::new(),
         PodPhase::Failed => failure_causes(reader, pod),
+        // Its node is still stopping it.
+        _ if matches!(fields.status().reason(), "Evicted" | "DeadlineExceeded") => {
+            failure_causes(reader, pod)
+        }
         _ if !is_scheduled => scheduling::causes(reader, pod, claim_causes(reader, pod)),
         _ => scheduled_pod_causes(reader, pod),
     }
@@ -317,6 +321,9 @@ fn failure_causes(reader: &Reader<'_>, pod: &Object) -> Vec<Cause> {
             };
         }
         "DeadlineExceeded" => "Raise its activeDeadlineSeconds",
+        _ if api::memory::was_evicted(pod) => {
+            "Set its resources.requests.memory to what it needs, or make the program use less"
+        }
         _ => "Remove the cause, and create the pod again",
     };
 

@@ -41,7 +41,7 @@ pub struct RandomUserArgs {
     /// Draw no steps of these kinds. Without `add-service`, Compose is not needed.
     #[arg(long, value_name = "KINDS", value_delimiter = ',', value_parser = Kind::named)]
     omit: Vec<&'static Kind>,
-    /// Play this sequence, as a failure prints it.
+    /// Play this sequence, as a failure prints it: for example 'apply:1 drain:2'.
     #[arg(long, value_name = "STEPS", conflicts_with_all = ["seed", "minutes", "steps", "omit"])]
     sequence: Option<Sequence>,
     /// Meanwhile kill, partition and stop nodes at random. A command that fails is then repeated.
@@ -78,6 +78,8 @@ enum SetupError {
     MissingProgram(&'static str),
     #[error("no step can begin a sequence: omit at most one of add-service and apply")]
     NoSteps,
+    #[error("step {0} ({1}) has nothing to act on: remove it, or put the steps that it needs before it")]
+    IdleStep(usize, &'static str),
     #[error(transparent)]
     Io(#[from] std::io::Error),
 }
@@ -125,12 +127,16 @@ impl RandomUserArgs {
         loop {
             let drawn = || Sequence::draw(seed, self.steps.into(), &self.omit, self.setting());
             let sequence = self.sequence.clone().or_else(drawn).ok_or(SetupError::NoSteps)?;
-            if self.plan {
-                print!("{}", sequence.script(self.setting()));
-                return Ok(0);
+            if let Some((number, name)) = sequence.first_idle_step(self.setting()) {
+                return Err(SetupError::IdleStep(number, name));
             }
 
             let title = if self.sequence.is_some() { "sequence".into() } else { format!("seed {seed}") };
+            if self.plan {
+                print!("# {title}: {sequence}\n{}", sequence.script(self.setting()));
+                return Ok(0);
+            }
+
             println!("{title}: {sequence}");
 
             let failure = self.play(&sequence, Some(&title.replace(' ', "-")))?;

@@ -87,6 +87,10 @@ impl fmt::Display for Script {
             crate::cluster::BUSYBOX
         )?;
 
+        if self.mentions("skein stack") {
+            writeln!(f, "# docker-compose must be in the PATH there.")?;
+        }
+
         for action in &self.0 {
             match action {
                 Action::Step(name) => writeln!(f, "\n# {name}")?,

@@ -115,6 +115,14 @@ impl Sequence {
         user.script
     }
 
+    /// The first step that would do nothing, such as a restore before any backup, with its number.
+    pub fn first_idle_step(&self, setting: Setting) -> Option<(usize, &'static str)> {
+        let mut user = User::new(setting);
+        let index = self.0.iter().position(|step| !step.perform(&mut user))?;
+
+        Some((index + 1, self.0[index].kind.name))
+    }
+
     fn applicable(mut self, setting: Setting) -> Sequence {
         let mut user = User::new(setting);
         self.0.retain(|step| step.perform(&mut user));
@@ -173,6 +181,10 @@ impl FromStr for Sequence {
             Ok(Step { kind: Kind::named(name)?, seed })
         };
 
+        if text.contains(',') {
+            return Err("separate the steps with spaces, as in 'apply:1 drain:2'".into());
+        }
+
         let steps = text.split_whitespace().map(parse).collect::<Result<Vec<Step>, String>>()?;
         if steps.is_empty() {
             Err("name at least one step, such as apply:1".into())
@@ -201,6 +213,14 @@ mod tests {
         assert_eq!(commands(draw(1)), commands(draw(1)));
         assert_eq!(commands(draw(1)), commands(draw(1).to_string().parse().unwrap()));
         assert_ne!(commands(draw(1)), commands(draw(2)));
+    }
+
+    #[test]
+    fn step_that_would_do_nothing_is_found() {
+        let sequence: Sequence = "apply:1 restore:1".parse().unwrap();
+
+        assert_eq!(sequence.first_idle_step(SETTING), Some((2, "restore")));
+        assert_eq!(draw(1).first_idle_step(SETTING), None);
     }
 
     #[test]

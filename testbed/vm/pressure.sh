@@ -60,7 +60,7 @@ check_pressure() {
     expect "pressure: a pod that copies large files" "$(field copier .status.phase)" Succeeded
     remove copier
 
-    testbed fill-memory "host$leader" 10 >/dev/null
+    testbed fill-memory "host$leader" 20 >/dev/null
     within 120 "the slow leak ends" has_leak_ended
     expect "pressure: a slow leak" "$(leak_result)" Evicted
     name=$(on 1 skein get pods -l testbed-leak -o name)

@@ -97,11 +97,14 @@ fn pod_above_its_request_is_evicted_and_replaced_only_after_it_has_stopped() {
 #[test]
 fn build_goes_first_and_containers_keep_their_files_or_their_pause() {
     let world = &small_nodes(1, "builds");
-    let run = |name: &str, mib: u64| {
+    let run = |name_and_flags: &str, mib: u64| {
         sh(
             world,
             0,
-            &format!("skein run -d --name {name} --stop-timeout 0 small:1 sh -c '{}'", holding(mib)),
+            &format!(
+                "skein run -d --name {name_and_flags} --stop-timeout 0 small:1 sh -c '{}'",
+                holding(mib)
+            ),
         );
     };
 
@@ -125,8 +128,8 @@ fn build_goes_first_and_containers_keep_their_files_or_their_pause() {
     expect_exit(world, 0, "skein why stopped | cat", 0, "failing");
     expect_exit(world, 0, "skein cp stopped:/www/index.html /srv && cat /srv/index.html", 0, "hello");
 
-    sh(world, 0, "skein update --restart always stopped && skein start stopped");
-    until_prints(world, "skein inspect -f 'restarts: {{.RestartCount}}' stopped", "restarts: 1");
+    run("again --restart always", 110);
+    until_prints(world, "skein inspect -f 'restarts: {{.RestartCount}}' again", "restarts: 1");
 }
 
 #[test]

@@ -127,7 +127,8 @@ fn details(node: &NodeForecast) -> Vec<String> {
         node.backup_repository.iter().map(|path| format!("The backup repository {path} is on this node")),
     );
 
-    if let Some(memory) = node.memory.filter(|_| node.risks.iter().any(|found| found == risk::MEMORY)) {
+    let has_memory_risk = node.risks.iter().any(|found| found == risk::MEMORY);
+    if has_memory_risk && let Some(memory) = node.memory {
         lines.push(format!(
             "Its pods use {} MiB of memory, and would overload the other nodes, which have {} MiB left together",
             memory.needed_bytes >> 20,

@@ -379,6 +379,14 @@ impl Claim {
         &self.share
     }
 
+    /// Like [`Claim::grow_to`], for an estimate. One that exceeds the user's limit takes all of that, so it is served alone.
+    pub fn grow_within_limit(&mut self, amount: u64) -> Result<(), Refusal> {
+        let Some(account) = &self.share.0 else { return Ok(()) };
+        let limit = account.limiter.ledger.lock().budget(self.resource).limits().per_user;
+
+        self.grow_to(amount.min(limit))
+    }
+
     pub fn grow_to(&mut self, amount: u64) -> Result<(), Refusal> {
         let Some(account) = &self.share.0 else { return Ok(()) };
         if amount <= self.amount {

@@ -37,6 +37,10 @@ impl Budget {
         Budget { limits, by_user: BTreeMap::new(), total: 0 }
     }
 
+    pub fn limits(&self) -> Limits {
+        self.limits
+    }
+
     pub fn total(&self) -> u64 {
         self.total
     }

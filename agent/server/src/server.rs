@@ -10,6 +10,7 @@ pub(crate) mod certificates;
 mod client_connection;
 mod connect;
 mod conversion;
+mod decoded_size;
 mod discovery;
 pub mod docker_api;
 mod eviction;
@@ -67,7 +68,7 @@ use crate::server::passwords::Passwords;
 use crate::server::pod_streams::PodAccess;
 pub use agent_objects::access::User;
 use audit::{AuditLog, Entry};
-use client_connection::Protocol;
+use client_connection::{ClientConnection, Protocol};
 use http::{HttpResponse, Reply};
 use limits::Ticket;
 use listen::Connection;
@@ -325,8 +326,9 @@ pub(crate) async fn serve_store_stream<S>(
         entry.code = Some(101);
         drop(entry);
 
+        let share = ClientConnection::default().share_of(Protocol::StoreStream, &user.name);
         tokio::select! {
-            () = store_stream::serve(stream, server.cluster.store.clone()) => {}
+            () = store_stream::serve(stream, server.cluster.store.clone(), share) => {}
             () = server.authorizer.until_denied(&user, &permission), if !user.is_admin() => {}
         }
     }

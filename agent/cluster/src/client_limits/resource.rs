@@ -10,6 +10,8 @@ use crate::config::UserLimits;
 /// A node's limits, in those of one user.
 const NODE_COUNT_FACTOR: u64 = 8;
 const NODE_MEMORY_FACTOR: u64 = 4;
+/// A typical object takes this many times as much memory as its text.
+const DECODED_FACTOR: u64 = 8;
 /// One in this many of a user's streams may be paused.
 const PAUSED_STREAMS_DIVISOR: u64 = 16;
 const MAX_PENDING_REFUSALS: u64 = 2048;
@@ -29,13 +31,15 @@ pub enum Resource {
     PendingRefusals,
     /// The bodies of requests in flight. They never wait for responses, which may wait for them.
     RequestBytes,
+    /// An estimate of the objects that those bodies become.
+    DecodedBytes,
     /// What was built for a client and has not reached the kernel.
     ResponseBytes,
 }
 
 impl Resource {
     /// In the order of the variants.
-    pub const ALL: [Resource; 9] = [
+    pub const ALL: [Resource; 10] = [
         Resource::Reads,
         Resource::Writes,
         Resource::Watches,
@@ -44,6 +48,7 @@ impl Resource {
         Resource::Connections,
         Resource::PendingRefusals,
         Resource::RequestBytes,
+        Resource::DecodedBytes,
         Resource::ResponseBytes,
     ];
 
@@ -58,12 +63,13 @@ impl Resource {
             Resource::Connections => "connections",
             Resource::PendingRefusals => "pending_refusals",
             Resource::RequestBytes => "request_bytes",
+            Resource::DecodedBytes => "decoded_bytes",
             Resource::ResponseBytes => "response_bytes",
         }
     }
 
     pub fn is_memory(self) -> bool {
-        matches!(self, Resource::RequestBytes | Resource::ResponseBytes)
+        matches!(self, Resource::RequestBytes | Resource::DecodedBytes | Resource::ResponseBytes)
     }
 
     pub(super) fn limits(self, limits: UserLimits) -> Limits {
@@ -75,6 +81,7 @@ impl Resource {
             Resource::Connections => limits.connections,
             Resource::PendingRefusals => MAX_PENDING_REFUSALS,
             Resource::RequestBytes | Resource::ResponseBytes => limits.memory_bytes,
+            Resource::DecodedBytes => limits.memory_bytes.saturating_mul(DECODED_FACTOR),
         };
         if per_user == 0 {
             return Limits::NONE;
@@ -103,6 +110,7 @@ impl fmt::Display for Refusal {
             Resource::PausedStreams => ("too many unread logs and downloads", "streams"),
             Resource::Connections => ("too many connections", "connections"),
             Resource::RequestBytes => ("too much data in requests", "memory"),
+            Resource::DecodedBytes => ("too many large objects in requests", "memory"),
             Resource::ResponseBytes => ("too much unread data in responses", "memory"),
         };
         let holder = match self.scope {

@@ -18,7 +18,7 @@ fn share_of(limiter: &'static Limiter, user: &str) -> Share {
 
 #[test]
 fn resources_are_listed_in_the_order_of_their_variants() {
-    assert_eq!(Resource::ALL.map(|resource| resource as usize), [0, 1, 2, 3, 4, 5, 6, 7, 8]);
+    assert_eq!(Resource::ALL.map(|resource| resource as usize), [0, 1, 2, 3, 4, 5, 6, 7, 8, 9]);
 }
 
 #[test]

@@ -17,6 +17,7 @@ pub enum Protocol {
     Api,
     Registry,
     Docker,
+    StoreStream,
 }
 
 #[derive(Default)]
@@ -36,6 +37,7 @@ impl ClientConnection {
             Protocol::Api => "api",
             Protocol::Registry => "registry",
             Protocol::Docker => "docker",
+            Protocol::StoreStream => "store",
         };
 
         limiter.share(format!("{protocol}/{user}"), self.backlog.clone())

@@ -212,15 +212,27 @@ pub fn with_warnings(mut response: HttpResponse, warnings: &[String]) -> HttpRes
 
 /// The memory that a request's body takes of its user's share. It is among the request's extensions.
 #[derive(Clone)]
-pub(super) struct BodyClaim(Arc<Mutex<Claim>>);
+pub(super) struct BodyClaim(Arc<Mutex<BodyClaims>>);
+
+struct BodyClaims {
+    encoded: Claim,
+    decoded: Claim,
+}
 
 impl BodyClaim {
     pub fn new(share: &Share) -> BodyClaim {
-        BodyClaim(Arc::new(Mutex::new(share.empty_claim(Resource::RequestBytes))))
+        let encoded = share.empty_claim(Resource::RequestBytes);
+        let decoded = share.empty_claim(Resource::DecodedBytes);
+
+        BodyClaim(Arc::new(Mutex::new(BodyClaims { encoded, decoded })))
     }
 
     pub fn grow_to(&self, bytes: u64) -> Result<(), Refusal> {
-        self.0.lock().grow_to(bytes)
+        self.0.lock().encoded.grow_to(bytes)
+    }
+
+    pub fn claim_decoded(&self, body: &[u8]) -> Result<(), Refusal> {
+        self.0.lock().decoded.grow_within_limit(super::decoded_size::estimate(body))
     }
 }
 
@@ -251,7 +263,12 @@ pub(super) async fn body_with_idle_timeout(
         }
 
         match tokio::time::timeout(idle_timeout, body.frame()).await {
-            Ok(None) => return Ok(bytes.into()),
+            Ok(None) => {
+                if let Some(claim) = &claim {
+                    claim.claim_decoded(&bytes)?;
+                }
+                return Ok(bytes.into());
+            }
             Ok(Some(Ok(frame))) => {
                 if let Some(data) = frame.data_ref() {
                     bytes.extend_from_slice(data);

@@ -317,6 +317,22 @@ mod tests {
         Ticket { share, claim, ..Ticket::default() }
     }
 
+    #[test]
+    fn object_that_decodes_to_more_than_the_limit_is_served_alone() {
+        let limiter = new_limiter();
+        let claim = |user: &str| {
+            let claim = BodyClaim::new(&limiter.share(user.into(), Arc::default()));
+            claim.claim_decoded(b"[{}, {}]").map(|()| claim)
+        };
+
+        let first = claim("user").unwrap();
+        assert_eq!(claim("user").err().map(|refusal| refusal.resource), Some(Resource::DecodedBytes));
+        assert!(claim("other").is_ok());
+
+        drop(first);
+        assert!(claim("user").is_ok());
+    }
+
     #[tokio::test]
     async fn response_counts_until_its_bytes_are_dropped() {
         let limiter = new_limiter();

@@ -8,6 +8,7 @@ use std::io;
 use std::pin::Pin;
 use std::time::Duration;
 
+use agent_cluster::client_limits::Share;
 use agent_cluster::mesh::wire::FrameError;
 use agent_cluster::store::protocol;
 use agent_cluster::store::protocol::{
@@ -36,9 +37,9 @@ const STALL_TIMEOUT: Duration = timing::CLIENT_STALL;
 /// The minimum read rate in bytes per second. A client gets the same timeout plus its response's duration at this rate.
 const MIN_READ_RATE: usize = 64 << 10;
 
-/// Serves one connection until it ends.
-pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(stream: S, store: Store) {
-    if let Err(error) = Connection::new(stream, store).run().await {
+/// Serves one connection until it ends. Its requests in flight and its unsent responses count for `share`.
+pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(stream: S, store: Store, share: Share) {
+    if let Err(error) = (Connection { share, ..Connection::new(stream, store) }).run().await {
         debug!(%error, "store stream ended");
     }
 }
@@ -62,6 +63,7 @@ enum Completion {
 
 struct Connection<S> {
     store: Store,
+    share: Share,
     stream: S,
     in_flight: FuturesUnordered<InFlight>,
     /// Not encoded yet.
@@ -91,6 +93,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 continue;
             }
 
+            self.wait_for_memory().await;
             if self.encode_responses() {
                 continue;
             }
@@ -107,7 +110,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
             }
 
+            self.wait_for_memory().await;
             has_buffered_requests = self.start_requests()?;
+        }
+    }
+
+    /// Requests in flight continue meanwhile, because their end frees memory.
+    async fn wait_for_memory(&mut self) {
+        let mut is_free = std::pin::pin!(self.share.until_memory_is_free());
+
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut is_free => return,
+                Some(ready) = next_completed(&mut self.in_flight) => self.ready.extend(ready),
+            }
         }
     }
 
@@ -118,6 +135,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
 
         {
+            let _claim = self.share.charge(self.sending.remaining());
             let total_timeout = self.stall_timeout
                 + Duration::from_secs_f64(self.sending.remaining() as f64 / self.min_read_rate);
             let mut sending = std::pin::pin!(tokio::time::timeout(total_timeout, async {
@@ -158,6 +176,7 @@ impl<S> Connection<S> {
     fn new(stream: S, store: Store) -> Connection<S> {
         Connection {
             store,
+            share: Share::default(),
             stream,
             in_flight: FuturesUnordered::new(),
             ready: VecDeque::new(),
@@ -238,9 +257,11 @@ impl<S> Connection<S> {
         }
 
         let store = self.store.clone();
+        let claim = self.share.charge(request_bytes);
         self.request_bytes += request_bytes;
 
         self.in_flight.push(Box::pin(async move {
+            let _claim = claim;
             let completion = match operation {
                 Operation::Transact(transaction) => Completion::Answer(transact(&store, transaction).await),
                 operation => read(&store, operation).await,

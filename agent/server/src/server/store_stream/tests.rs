@@ -1,6 +1,8 @@
 //! Tests the responses on a store stream, and their order, against a single replica.
 
+use agent_cluster::client_limits::{Limiter, Resource};
 use agent_cluster::clock;
+use agent_cluster::config::UserLimits;
 use agent_cluster::store::testing::single_node_store;
 use raft_store::Op;
 use tokio::io::DuplexStream;
@@ -14,8 +16,12 @@ struct Client {
 }
 
 fn client(store: &Store) -> Client {
+    client_with(store, Share::default())
+}
+
+fn client_with(store: &Store, share: Share) -> Client {
     let (client_end, server_end) = tokio::io::duplex(1 << 20);
-    clock::spawn(serve(server_end, store.clone()));
+    clock::spawn(serve(server_end, store.clone(), share));
     Client { stream: client_end, input: Vec::new() }
 }
 
@@ -63,6 +69,31 @@ fn put(key: &str, bytes: usize) -> Operation {
 /// A connection that is never polled, on a single node.
 fn idle_connection(store: &Store) -> Connection<()> {
     Connection::new((), store.clone())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn unread_responses_hold_up_only_the_streams_of_their_user() {
+    let alone = single_node_store("stream-share").await;
+    let limits = UserLimits { memory_bytes: 2 << 20, ..UserLimits::default() };
+    let limiter: &Limiter = Box::leak(Box::new(Limiter::new(limits)));
+    let client_of = |user: &str| client_with(&alone.store, limiter.share(user.into(), Default::default()));
+
+    let mut hoarder = client_of("hoarder");
+    assert!(matches!(hoarder.call(put("stream/large", 1_000_000)).await, Answer::Done { .. }));
+    hoarder.send(&vec![Operation::Get { key: Key::from("stream/large"), read: Read::Local }; 4]).await;
+    while limiter.in_use(Resource::ResponseBytes) < 2 << 20 {
+        tokio::task::yield_now().await;
+    }
+
+    let mut second_stream = client_of("hoarder");
+    second_stream.send(&[get("stream/small")]).await;
+    while limiter.waiting().for_memory == 0 {
+        tokio::task::yield_now().await;
+    }
+    assert!(matches!(client_of("other").call(get("stream/small")).await, Answer::Entry { .. }));
+
+    drop(hoarder);
+    assert!(matches!(second_stream.receive().await, Answer::Entry { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

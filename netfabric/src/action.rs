@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::desired::{NetworkId, NodeName, PodUid, ServiceId};
+use crate::desired::{Holds, NetworkId, NodeName, PodUid, ServiceId};
 use crate::docker::{self, ChainUpdate, Iptables};
 use crate::encryption::{DevicePeer, PrivateKey, PublicKey};
 use crate::net::{Ipv4Net, LinkName, Mac};
@@ -78,7 +78,10 @@ pub enum Action {
     DeleteTunnelPeer { link: LinkName, key: PublicKey },
     /// One nft transaction.
     Table(Transaction),
-    /// Delete tracked connections, so that their next packet is translated again.
+    /// Replace all holds.
+    SetHolds(Holds),
+    /// Delete the tracked connections of these flows, so that their next packet is translated again, and end those to
+    /// dead nodes.
     DeleteConnections { flows: Vec<Flow>, dead: Vec<Ipv4Net> },
     /// Delete the tracked UDP flows that began before these frontends had endpoints, and so bypass them.
     DeleteBypassingFlows { frontends: BTreeSet<Frontend> },
@@ -133,8 +136,9 @@ impl Action {
             }
             Self::DeleteTunnelPeer { link, key } => format!("key {key:?} on {link} belongs to no node"),
             Self::Table(transaction) => return transaction.differences(),
-            // Tracked connections are transient, so they are not configuration differences.
-            Self::DeleteConnections { .. }
+            // Holds and tracked connections are transient, so they are not configuration differences.
+            Self::SetHolds(_)
+            | Self::DeleteConnections { .. }
             | Self::DeleteBypassingFlows { .. }
             | Self::DeleteFlowsToFormerBackends => return Vec::new(),
         }]

@@ -1,6 +1,7 @@
 //! The desired state of the node's network, which is the planner's input. The agent builds it from the
 //! cluster's objects.
 
+mod holds;
 mod services;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +12,7 @@ use std::path::PathBuf;
 
 use crate::net::{Ipv4Net, LinkName, Mac};
 use crate::observed::Frontend;
+pub use holds::{Hold, Holds};
 pub use services::{PrivatePorts, Services, StableAddresses};
 
 /// The number of other nodes' DNS servers that act as fallbacks for this node's.
@@ -85,7 +87,8 @@ pub struct Desired {
     pub vxlan_port: u16,
     pub checksum_offload: ChecksumOffload,
     pub encryption: crate::encryption::Encryption,
-    /// The blocks of nodes that are confirmed dead. Established connections to their pods are dropped once.
+    /// The pod blocks and own addresses of nodes that are confirmed dead. The connections that Services have translated to
+    /// them are ended once.
     pub dead_blocks: BTreeSet<Ipv4Net>,
     /// The pods' DNS addresses. With `None`, neither address is configured.
     pub dns: Option<DnsAddresses>,

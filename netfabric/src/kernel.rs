@@ -3,6 +3,7 @@
 
 pub(crate) mod address_changes;
 pub(crate) mod apply;
+pub(crate) mod connections;
 pub(crate) mod conntrack;
 pub(crate) mod discarded;
 pub(crate) mod ethtool;

@@ -81,6 +81,7 @@ pub(crate) mod net;
 pub(crate) mod observed;
 pub mod overlap;
 pub(crate) mod plan;
+pub mod preference;
 pub mod routed;
 mod sys;
 pub(crate) mod table;
@@ -89,13 +90,15 @@ pub use action::{Condition, Failure, Reason, Report, Subject};
 #[doc(hidden)]
 pub use deprecated::root::*;
 pub use desired::{
-    Allowed, Balancer, ChecksumOffload, Desired, Direction, DnsAddresses, Endpoint, Filter, HostPort,
-    Interface, LocalNode, LocalPod, Network, NetworkId, NetworkOptions, NodeName, Peer, PeerNetwork, PodUid,
-    PrivatePorts, Protocol, Service, ServiceId, ServicePort, Services, StableAddresses, Traffic,
+    Allowed, Balancer, ChecksumOffload, Desired, Direction, DnsAddresses, Endpoint, Filter, Hold, Holds,
+    HostPort, Interface, LocalNode, LocalPod, Network, NetworkId, NetworkOptions, NodeName, Peer,
+    PeerNetwork, PodUid, PrivatePorts, Protocol, Service, ServiceId, ServicePort, Services, StableAddresses,
+    Traffic,
 };
 pub use fabric::{Fabric, FabricConfig, OpenError, ResetError};
 pub use firewall::{Hook, is_our_table};
 pub use kernel::address_changes::AddressChanges;
+pub use kernel::connections::end_connections;
 pub use kernel::firewalls::{
     TrackingReason, blocking_legacy_firewall, may_have_unreported_drift, suspected_firewall,
     unreadable_tables,

@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use crate::action::{Action, Transaction};
-use crate::desired::{Desired, Endpoint, LocalPod, Network, Protocol};
+use crate::desired::{Desired, Endpoint, Holds, LocalPod, Network, Protocol};
 use crate::docker::{FilterTable, Iptables};
 use crate::encryption::Device;
 use crate::net::{Ipv4Net, LinkName, Mac};
@@ -195,6 +195,10 @@ pub struct Table {
     pub elements: BTreeSet<Element>,
     /// The maps that only earlier releases use, with their elements.
     pub retired_maps: BTreeMap<String, BTreeSet<Element>>,
+    /// The holds that were last written. Some may have expired.
+    pub holds: Holds,
+    /// Whether the table had holds when it was read. Their times cannot be compared.
+    pub has_unknown_holds: bool,
 }
 
 /// Where connections to a service arrive.
@@ -337,6 +341,12 @@ impl Observed {
                 self.tunnels.entry(link).or_default().peers.remove(&key);
             }
             Action::Table(transaction) => self.absorb_transaction(transaction),
+            Action::SetHolds(holds) => {
+                if let Some(table) = &mut self.table {
+                    table.holds = holds;
+                    table.has_unknown_holds = false;
+                }
+            }
             Action::DeleteConnections { flows, dead } => {
                 for flow in &flows {
                     self.flows.remove(flow);

@@ -2,6 +2,7 @@
 //! deletes only objects that `Observed` lists as skein's.
 
 mod forwarding;
+mod holds;
 mod links;
 mod pods;
 mod routing_rules;
@@ -54,7 +55,16 @@ impl Planner {
         let bypassed = services::bypassed_frontends(&frontends, &changes.update, observed);
         let has_new_backends =
             changes.update.put_chains.iter().any(|chain| stable_addresses::is_chain(&chain.name));
+        let holds = holds::changes(desired, observed, changes.update.recreate);
+
+        if let Some(action) = holds.before {
+            draft.push(Subject::Rules, action);
+        }
         draft.push_transaction(changes.update);
+        if let Some(action) = holds.after {
+            draft.push(Subject::Rules, action);
+        }
+
         services::delete_stale_connections(desired, &frontends, table.flows(), observed, &mut draft);
 
         if !bypassed.is_empty() {

@@ -4,6 +4,7 @@
 
 use std::sync::LazyLock;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
@@ -28,6 +29,9 @@ pub struct Metrics {
     pub waiting_pod_starts: Gauge,
     /// By host. Replaced whenever the Ingress routes change.
     pub ingress_expiry: Family<Labels<1, String>, Gauge<f64, AtomicU64>>,
+    pub active_holds: Gauge,
+    holds: Family<Labels<1>, Counter>,
+    hold_seconds: Counter<f64, AtomicU64>,
 }
 
 fn seconds_histogram() -> Histogram {
@@ -45,6 +49,9 @@ pub static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
     planning_seconds: seconds_histogram(),
     waiting_pod_starts: Gauge::default(),
     ingress_expiry: Family::default(),
+    active_holds: Gauge::default(),
+    holds: Family::default(),
+    hold_seconds: Counter::default(),
 });
 
 impl Metrics {
@@ -67,6 +74,12 @@ impl Metrics {
             self.api_requests.remove(&request_labels(&verb, &resource, &code));
             self.kubernetes_requests.remove(&kubernetes_labels(&verb, &resource, &code));
         }
+    }
+
+    /// Counts a period in which the clients of a Service had to wait.
+    pub fn count_hold(&self, duration: Duration, is_replaced: bool) {
+        self.holds.get_or_create(&hold_labels(is_replaced)).inc();
+        self.hold_seconds.inc_by(duration.as_secs_f64());
     }
 
     pub fn register(&self, registry: &mut Registry) {
@@ -95,7 +108,27 @@ impl Metrics {
             help,
             self.ingress_expiry.clone(),
         );
+
+        self.register_holds(registry);
     }
+
+    fn register_holds(&self, registry: &mut Registry) {
+        // A series that appears with its first event shows no increase.
+        for is_replaced in [true, false] {
+            self.holds.get_or_create(&hold_labels(is_replaced)).get();
+        }
+
+        let help = "Services whose clients wait for a replacement";
+        registry.register("skein_service_holds_active", help, self.active_holds.clone());
+
+        let help = "Periods in which the clients of a Service waited";
+        registry.register("skein_service_holds", help, self.holds.clone());
+        registry.register("skein_service_hold_seconds", "Length of those periods", self.hold_seconds.clone());
+    }
+}
+
+fn hold_labels(is_replaced: bool) -> Labels<1> {
+    [("outcome", if is_replaced { "replaced" } else { "unreplaced" })]
 }
 
 fn request_labels(verb: &str, resource: &str, code: &str) -> Labels<3, String> {

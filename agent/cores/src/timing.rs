@@ -139,6 +139,8 @@ pub const DISK_FULL_LIFETIME: Duration = ms(5_000);
 /// Timeout of a request between nodes.
 pub const MESH_REQUEST_TIMEOUT: Stretched = Stretched(ms(2_000));
 /// How long a terminating pod waits at most for all nodes to stop sending it new connections.
+pub const LEAVE_ALL_NODES: Stretched = Stretched(ms(5_000));
+/// Timeout of each step of that wait: the change of the endpoints, and one request to a node.
 pub const LEAVE_SERVICES: Stretched = Stretched(ms(2_000));
 /// The wait that applies instead if some nodes cannot be asked, because they are suspected or too old.
 pub const LEAVE_FALLBACK: Stretched = Stretched(ms(500));

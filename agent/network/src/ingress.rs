@@ -14,6 +14,7 @@ mod member;
 pub(crate) mod ports;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -149,6 +150,7 @@ struct Driver {
     status_addresses: Vec<String>,
     listening_nodes: ObjectCache<ListeningNode>,
     addresses: Addresses,
+    proxy_addresses: watch::Sender<BTreeSet<Ipv4Addr>>,
     refusals: watch::Receiver<Refusals>,
 }
 
@@ -159,6 +161,7 @@ pub async fn run(
     paths: Paths,
     ingress: IngressState,
     lifecycle: Lifecycle,
+    proxy_addresses: watch::Sender<BTreeSet<Ipv4Addr>>,
 ) {
     cluster.store.startup_view().await;
     crate::network::encryption::wait_for_routes(&cluster).await;
@@ -196,6 +199,7 @@ pub async fn run(
         status_addresses: Vec::new(),
         listening_nodes: ObjectCache::of(Node::KIND, ListeningNode::of),
         addresses: Addresses::new(),
+        proxy_addresses,
         refusals: refusals.clone(),
     };
 
@@ -272,7 +276,8 @@ impl Driver {
             nodes.extend(self.listening_nodes.values().cloned());
 
             let service = get(view, Service::KIND, ingress::SERVICE.0, ingress::SERVICE.1);
-            let addresses = published_addresses(service.as_ref(), &nodes);
+            let addresses = published_addresses(service.as_ref(), &nodes)
+                .unwrap_or_else(|| self.status_addresses.clone());
             if have_nodes_changed || addresses != self.status_addresses {
                 self.status_addresses = addresses;
                 gateways.outdate_shared_statuses();
@@ -321,10 +326,14 @@ impl Driver {
 
         // Networks and members, which determine the blocks, may change while a node is dead.
         if std::mem::take(&mut self.groups.has_new_health) || !update.added.is_empty() {
-            proxy.set_dead_blocks(self.groups.backends.dead_blocks(view));
+            proxy.set_dead_blocks(self.groups.backends.dead_blocks(view, self.cluster.name()));
         }
 
         proxy.update(&update.removed, update.added);
+
+        if has_new_addresses {
+            self.proxy_addresses.send_replace(self.addresses.assigned());
+        }
     }
 
     /// Reports the faults that outlast a round, by when a manifest's other objects exist. Only the leader

@@ -5,56 +5,58 @@
 //! endpoints that this node can reach. The submodules compute parts of it, and run the tasks beside the driver:
 //! DNS, encryption, path probes, and ARP or routes for load balancer addresses.
 
+mod departures;
 pub mod dns;
 pub mod draining;
 pub mod encryption;
 pub mod fixed;
 mod handover;
 mod health_checks;
+mod held_connections;
 mod holding;
+pub(crate) mod holds;
 pub mod ingress_state;
 pub mod networks;
+mod own_api;
 pub mod paths;
 mod platform;
 pub mod policies;
+mod publishing;
 mod replication;
 pub mod resolv_conf;
 mod routed;
 pub(crate) mod services;
 mod stable_addresses;
+mod state;
 pub mod substitute;
 #[cfg(test)]
 pub(crate) mod tests;
+pub(crate) mod unhealthy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use agent_cluster::clock::spawn;
+use agent_cluster::clock::{self, spawn};
 use agent_cluster::config::PublishAddresses;
-use agent_cluster::identity::roster::{self, Member, Roster, read_members};
-use agent_cluster::store::object_cache::ObjectCache;
-use agent_cluster::store::{PrefixChanges, Store, Subscription};
+use agent_cluster::identity::roster::{self, Member, Roster};
+use agent_cluster::store::{Store, Subscription};
 use agent_cores::timing;
-use api::network::{ClusterNetwork, node_address};
+use api::network::ClusterNetwork;
 use api::typed::{EndpointSlice, NetworkPolicy, Node, PersistentVolume, Pod, Service};
+use netfabric::preference::Preference;
 use netfabric::{
-    ChecksumOffload, Condition, Desired, DnsAddresses, Fabric, Failure, HostPort, Interface, Ipv4Net,
-    LocalNode, LocalPod, Network, NetworkOptions, Peer, PeerNetwork, Protocol, Reason, Subject,
+    ChecksumOffload, Condition, Desired, Fabric, Failure, HostPort, Interface, LocalPod, Protocol, Reason,
+    Subject,
 };
 use raft_store::{NodeId, Revision, View};
 use runtime::spec::{PodSpec, PortProtocol};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tracing::{debug, warn};
 
-use control::health::Health;
-use services::{Excluded, Services};
-use stable_addresses::backends::Backends;
-
-/// The address of the host name on Debian and Ubuntu. No interface has it.
-const HOST_NAME_LOOPBACK: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
+use state::NetworkState;
 
 /// The prefix of the UIDs of build steps. They are not pods, and no policy selects them.
 pub const BUILD_STEP_PREFIX: &str = "build-";
@@ -91,6 +93,8 @@ pub struct FabricHandle {
     pub published_addresses: watch::Receiver<BTreeSet<Ipv4Addr>>,
     /// Why connections were lately not kept open when a load balancer address came to this node.
     pub handover_failure: watch::Receiver<Option<String>>,
+    /// The load balancer addresses whose connections this node's proxy recognizes.
+    pub proxy_addresses: watch::Sender<BTreeSet<Ipv4Addr>>,
     /// The newest revision that this node's rules are known to reflect.
     applied: watch::Receiver<Revision>,
     /// The same for its DNS records.
@@ -200,13 +204,21 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
     let (routed_sender, routed_holdings) = watch::channel(routed::Holding::default());
     let (covered_routed_addresses, covered_receiver) = watch::channel(None);
     let (failure_sender, handover_failure) = watch::channel(None);
-    spawn(holding::run(
-        sources.store.clone(),
-        sources.me.name.clone(),
-        held_sender,
-        routed_sender,
-        failure_sender,
-    ));
+    let (covered_addresses, covered) = watch::channel(holding::Held::default());
+    let (announced, announced_receiver) = watch::channel(holding::Addresses::new());
+    let (preference, preference_receiver) = watch::channel(None);
+
+    let node_name = sources.me.name.clone();
+    let channels = holding::Channels {
+        held: held_sender,
+        covered,
+        announced,
+        routed_holding: routed_sender,
+        handover_failure: failure_sender,
+    };
+    spawn(holding::run(store.clone(), node_name.clone(), channels));
+    spawn(own_api::run(store.clone(), preference_receiver));
+    spawn(departures::run(state.departures.departed.clone()));
     spawn(routed::run(routed_holdings, covered_receiver));
     spawn(fixed::release_unused(store.clone(), sources.me.node_id()));
     spawn(stable_addresses::allocation::run(store.clone(), sources.me.node_id()));
@@ -221,7 +233,10 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
         fabric,
         sources,
         held_addresses,
+        covered_addresses,
         covered_routed_addresses,
+        preference,
+        applied_services: Default::default(),
         changes,
         state,
         pods,
@@ -233,16 +248,20 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
     spawn(driver.run(receiver, refresh.clone()));
 
     let dns_revision = watch::Sender::new(Revision(0));
-    FabricHandle {
+    let handle = FabricHandle {
         commands,
         conditions: conditions_receiver,
         published_addresses: published_receiver,
         handover_failure,
+        proxy_addresses: watch::Sender::default(),
         applied: applied_receiver,
         dns_revision,
         refresh,
         store,
-    }
+    };
+
+    spawn(publishing::run(handle.clone(), node_name, announced_receiver));
+    handle
 }
 
 struct Driver {
@@ -252,8 +271,14 @@ struct Driver {
     state: NetworkState,
     /// The load balancer addresses that this node holds, once they are known.
     held_addresses: watch::Receiver<Option<holding::Held>>,
-    /// Those of routed pools that the rules cover, once the rules have been written.
+    /// Those that the rules cover.
+    covered_addresses: watch::Sender<holding::Held>,
+    /// The same for routed pools, once the rules have been written.
     covered_routed_addresses: watch::Sender<Option<holding::Addresses>>,
+    /// The preference for this node's API that the rules have.
+    preference: watch::Sender<Option<Preference>>,
+    /// The Services of the last pass.
+    applied_services: netfabric::Services,
     pods: BTreeMap<String, Vec<LocalPod>>,
     conditions: watch::Sender<Vec<Condition>>,
     published: watch::Sender<BTreeSet<Ipv4Addr>>,
@@ -276,9 +301,10 @@ impl Driver {
         // The kernel may hold a previous agent's configuration, which a stale or empty state must not replace.
         let _ = self.held_addresses.wait_for(Option::is_some).await;
         self.sources.tunnels.wait_until_known().await;
-        self.read_view();
+        let view = self.changes.view();
+        self.follow(&view);
 
-        let desired = self.desired();
+        let desired = self.desired(view);
         self.reconcile(desired, true).await;
 
         let mut last_desired = None;
@@ -289,6 +315,7 @@ impl Driver {
             let mut is_full_pass = false;
             let mut has_drifted = false;
             let mut has_store_changed = false;
+            let hold_expiry = self.state.held_connections.next_expiry();
             tokio::select! {
                 command = commands.recv() => match command {
                     Some(command) => batch.push(command),
@@ -303,6 +330,7 @@ impl Driver {
                 changed = self.sources.is_removed.changed() => if changed.is_err() { return },
                 changed = self.held_addresses.changed() => if changed.is_err() { return },
                 () = self.sources.tunnels.changed() => {}
+                () = sleep_until_some(hold_expiry) => {}
                 () = self.fabric.wait_for_drift() => has_drifted = true,
                 _ = full_pass.tick() => {
                     is_full_pass = skipped_passes == MAX_SKIPPED_FULL_PASSES || !self.may_skip_full_pass();
@@ -316,7 +344,8 @@ impl Driver {
             }
 
             // Most changes in the store do not affect the network.
-            if !self.read_view() && has_store_changed && batch.is_empty() {
+            let view = self.changes.view();
+            if !self.follow(&view) && has_store_changed && batch.is_empty() {
                 self.publish_applied();
                 continue;
             }
@@ -327,6 +356,9 @@ impl Driver {
             for command in batch {
                 match command {
                     Command::Attach(uid, interfaces, reply) => {
+                        for interface in &interfaces {
+                            self.state.departures.departed.record_reuse(interface.address);
+                        }
                         self.pods.insert(uid.clone(), interfaces);
                         attach_replies.push((uid, reply));
                     }
@@ -339,7 +371,7 @@ impl Driver {
             }
 
             // Skip the kernel if the desired state is the same and no caller waits for a change.
-            let desired = self.desired();
+            let desired = self.desired(view);
             let is_forced =
                 is_full_pass || has_drifted || !attach_replies.is_empty() || !detach_replies.is_empty();
             if !is_forced && last_desired.as_ref() == Some(&desired) {
@@ -389,6 +421,7 @@ impl Driver {
 
     /// Returns the failures by pod. The fabric schedules the retries.
     async fn reconcile(&mut self, desired: Arc<Desired>, is_full_pass: bool) -> BTreeMap<String, Reason> {
+        self.applied_services = desired.services.clone();
         let report = if is_full_pass {
             self.fabric.reconcile_full(desired).await
         } else {
@@ -434,25 +467,32 @@ impl Driver {
         }
 
         self.applied.send_replace(self.state.revision);
+        self.preference.send_replace(self.applied_services.preference());
+        self.state.departures.departed.record_applied(&self.applied_services);
 
         let covered = if *self.sources.is_removed.borrow() {
-            holding::Addresses::new()
+            holding::Held::default()
         } else {
-            self.state.services.held_addresses().routed.clone()
+            self.state.services.held_addresses().clone()
         };
-        if self.covered_routed_addresses.borrow().as_ref() != Some(&covered) {
-            self.covered_routed_addresses.send_replace(Some(covered));
+        if self.covered_routed_addresses.borrow().as_ref() != Some(&covered.routed) {
+            self.covered_routed_addresses.send_replace(Some(covered.routed.clone()));
+        }
+        if *self.covered_addresses.borrow() != covered {
+            self.covered_addresses.send_replace(covered);
         }
     }
 
-    /// Reads the newest view. Returns whether the network's state has changed.
-    fn read_view(&mut self) -> bool {
-        let view = self.changes.view();
-        // Not `||`: both must advance.
-        self.state.follow(&view) | self.sources.tunnels.follow(&view)
+    /// Advances to this view. Returns whether the network's state has changed.
+    fn follow(&mut self, view: &View) -> bool {
+        // Not `||`: all must advance.
+        self.state.follow(view)
+            | self.sources.tunnels.follow(view)
+            | self.state.held_connections.advance(view, clock::monotonic())
     }
 
-    fn desired(&mut self) -> Arc<Desired> {
+    /// It consumes the view that was followed, so that none is kept during a pass.
+    fn desired(&mut self, view: View) -> Arc<Desired> {
         let suspects = self.sources.avoided_nodes.borrow_and_update().clone();
         let pods = self.pods.values().flatten().cloned().collect();
         self.state
@@ -461,6 +501,7 @@ impl Driver {
 
         let mut desired = self.state.desired(&self.sources.me, &self.sources.roster, &suspects, pods);
         desired.encryption = self.sources.tunnels.desired(&self.state.members, &self.sources.roster);
+        desired.services.set_holds(self.state.holds(&view, clock::monotonic()));
 
         if *self.sources.is_removed.borrow_and_update() {
             let private_ports = desired.services.private_ports().clone();
@@ -473,180 +514,16 @@ impl Driver {
     }
 }
 
+async fn sleep_until_some(time: Option<Instant>) {
+    match time {
+        Some(time) => tokio::time::sleep_until(time.into()).await,
+        None => std::future::pending().await,
+    }
+}
+
 /// The failures that the previous pass did not have. A host port conflict recurs in every pass.
 fn new_failures<'a>(previous: &'a [Failure], current: &'a [Failure]) -> impl Iterator<Item = &'a Failure> {
     current.iter().filter(|failure| !previous.contains(failure))
-}
-
-/// The network's state in the store, updated from view to view. The mapping is pure.
-struct NetworkState {
-    settings: Settings,
-    revision: Revision,
-    key_changes: PrefixChanges,
-    members: Vec<Member>,
-    fixed_addresses: BTreeMap<Ipv4Addr, String>,
-    /// The unhealthy nodes.
-    unhealthy_nodes: ObjectCache<(String, Health)>,
-    services: Services,
-    backends: Backends,
-    policies: policies::Policies,
-    replication_links: replication::Links,
-    platform_pods: platform::PlatformPods,
-}
-
-impl NetworkState {
-    fn new(settings: Settings) -> NetworkState {
-        NetworkState {
-            revision: Revision(0),
-            key_changes: PrefixChanges::watching([roster::MEMBER_PREFIX, fixed::CLAIMS_PREFIX]),
-            fixed_addresses: BTreeMap::new(),
-            members: Vec::new(),
-            unhealthy_nodes: ObjectCache::of(Node::KIND, |node| {
-                Some((node.name().to_string(), Health::of(node)))
-                    .filter(|(_, health)| *health != Health::Healthy)
-            }),
-            services: Services::new(&settings.network),
-            backends: Backends::new(),
-            policies: Default::default(),
-            replication_links: replication::Links::new(),
-            platform_pods: platform::PlatformPods::new(),
-            settings,
-        }
-    }
-
-    /// Advances to this view. Returns whether the network's state has changed.
-    fn follow(&mut self, view: &View) -> bool {
-        self.revision = view.revision();
-        let mut has_changed = self.key_changes.poll_changed(view);
-        if has_changed {
-            self.members = read_members(view);
-            self.fixed_addresses = fixed::claimed_addresses(view);
-        }
-
-        self.unhealthy_nodes.advance_to(view, |_, _, _| has_changed = true);
-        has_changed |= self.backends.follow(view);
-        has_changed |= self.policies.follow(view);
-        has_changed |= self.replication_links.follow(view);
-        has_changed |= self.platform_pods.follow(view);
-        self.services.follow(view) || has_changed || self.members.is_empty()
-    }
-
-    fn desired(
-        &mut self,
-        me: &Member,
-        roster: &Roster,
-        suspects: &BTreeSet<NodeId>,
-        pods: Vec<LocalPod>,
-    ) -> Desired {
-        let members = if self.members.is_empty() { roster.all() } else { self.members.clone() };
-        let nodes_that_are = |wanted_health: Health| {
-            let nodes = self.unhealthy_nodes.values().filter(move |(_, health)| *health == wanted_health);
-            nodes.map(|(name, _)| name.clone())
-        };
-        let suspected_members = members.iter().filter(|member| suspects.contains(&member.node_id()));
-
-        let excluded = Excluded {
-            suspected: suspected_members
-                .map(|member| member.name.clone())
-                .chain(nodes_that_are(Health::AgentDown))
-                .chain(nodes_that_are(Health::Stale))
-                .collect(),
-            dead: nodes_that_are(Health::Dead).collect(),
-        };
-
-        if let (IpAddr::V4(listed_address), IpAddr::V4(own_address)) =
-            (me.address.ip(), self.settings.local_address)
-        {
-            self.services.own_address = Some((listed_address, own_address));
-        }
-
-        self.services.set_excluded(excluded.clone());
-        let mut services = self.services.desired(&me.name);
-
-        let overlay_address = |name: &str| {
-            let member = members.iter().find(|member| member.name == name)?;
-            self.settings.network.default_network().block(member.block).map(node_address)
-        };
-        services.set_private_ports(self.replication_links.private_ports(&me.name, overlay_address));
-        services.set_registry_port(self.settings.registry_port);
-        services.set_dns_port(dns::LISTEN_PORT);
-        services.set_platform_pods(self.platform_pods.addresses(&pods));
-        services.set_stable_addresses(self.backends.desired(&self.services.networks, &excluded));
-
-        let networks = &self.services.networks;
-        let peer = |member: &Member| Peer {
-            name: member.name.as_str().into(),
-            underlay: member.address.ip(),
-            networks: networks.all().filter_map(|network| peer_network(network, member)).collect(),
-            serves_dns: !excluded.suspected.contains(&member.name) && !excluded.dead.contains(&member.name),
-        };
-
-        let local_networks = networks.all().filter_map(|network| {
-            let PeerNetwork { id, block, overlay } = peer_network(network, me)?;
-            let fixed_addresses = self.fixed_addresses.range(network.cidr.address()..=network.cidr.last());
-            let fixed_addresses =
-                fixed_addresses.map(|(address, node)| (*address, node.as_str().into())).collect();
-            Some(Network {
-                id,
-                name: network.name.clone(),
-                cidr: network.cidr,
-                vni: network.vni,
-                block,
-                overlay,
-                options: NetworkOptions {
-                    is_internal: network.is_internal,
-                    gateway: network.gateway,
-                    fixed: fixed_addresses,
-                },
-            })
-        });
-
-        let dead_members = members.iter().filter(|member| excluded.dead.contains(&member.name));
-        let Settings { network, local_address, publish_addresses, checksum_offload, .. } = &self.settings;
-        let (node_port_addresses, node_port_ranges) = published(publish_addresses, *local_address);
-        let [local_dns, fallback_dns] = network.dns_addresses();
-
-        let mut desired = Desired {
-            node: LocalNode { name: me.name.as_str().into(), underlay: *local_address },
-            networks: local_networks.collect(),
-            peers: members.iter().filter(|member| member.id != me.id).map(peer).collect(),
-            filters: self.policies.filters(&pods, local_dns),
-            pods,
-            service_cidr: network.service_cidr,
-            allowed_sources: networks.allowed_sources(),
-            node_port_addresses,
-            node_port_ranges,
-            vxlan_port: network.vxlan_port,
-            encryption: Default::default(),
-            checksum_offload: *checksum_offload,
-            dead_blocks: dead_members
-                .flat_map(|member| networks.all().filter_map(|network| network.block(member.block)))
-                .collect(),
-            dns: Some(DnsAddresses { local: local_dns, fallback: fallback_dns }),
-            services,
-        };
-
-        desired.retain_dns_fallbacks();
-        desired
-    }
-}
-
-/// The fixed addresses and the ranges that serve NodePorts and host ports.
-fn published(setting: &PublishAddresses, primary: IpAddr) -> (BTreeSet<Ipv4Addr>, Vec<Ipv4Net>) {
-    let (address, ranges) = match (setting, primary) {
-        (PublishAddresses::All, _) => (Some(HOST_NAME_LOOPBACK), vec![PublishAddresses::ANY]),
-        (PublishAddresses::Primary, IpAddr::V4(primary)) => (Some(primary), Vec::new()),
-        (PublishAddresses::Primary, IpAddr::V6(_)) => (None, Vec::new()),
-        (PublishAddresses::Ranges(ranges), _) => (None, ranges.clone()),
-    };
-
-    (address.into_iter().chain([Ipv4Addr::LOCALHOST]).collect(), ranges)
-}
-
-/// A member's part of a network.
-fn peer_network(network: &api::network::Network, member: &Member) -> Option<PeerNetwork> {
-    let block = network.block(member.block)?;
-    Some(PeerNetwork { id: networks::id(network), block, overlay: node_address(block) })
 }
 
 /// A local pod's interfaces. Its host ports lead to the first.

@@ -274,7 +274,8 @@ fn start_node(
 
     spawn(network::substitute::run(cluster.clone(), ingress.clone()));
     spawn(dns::run(cluster.clone(), fabric.clone()));
-    spawn(ingress::run(cluster.clone(), objects.clone(), paths, ingress, lifecycle.clone()));
+    let proxy_addresses = fabric.proxy_addresses.clone();
+    spawn(ingress::run(cluster.clone(), objects.clone(), paths, ingress, lifecycle.clone(), proxy_addresses));
     spawn(ingress::acme::run(cluster.clone(), objects.clone()));
 
     let replication = spawn(replication::run(host.clone(), keyring.seal_key.clone()));

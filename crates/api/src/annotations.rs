@@ -38,6 +38,7 @@ pub fn warnings(type_name: &str, object: &Value) -> Vec<String> {
     }
 
     warnings.extend(max_pause_warnings(type_name, object));
+    warnings.extend(crate::hold::placement_warning(type_name, object));
     warnings
 }
 

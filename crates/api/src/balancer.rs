@@ -5,12 +5,17 @@ pub mod request;
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 
+use serde_json::json;
+
 use crate::Object;
 use crate::prefix::Ipv4Net;
-use crate::typed::AddressPool;
+use crate::typed::{AddressPool, AnyObject, Service};
 
 /// The annotation that records which node holds a Service's address.
 pub const HOLDER_ANNOTATION: &str = "skein.dev/holder";
+/// The condition whose message is a Service's new address, until its holder serves it. It is no annotation, because
+/// whoever could write that could take any address.
+pub const PENDING_ADDRESS: &str = "PendingAddress";
 
 pub type Range = RangeInclusive<Ipv4Addr>;
 
@@ -65,10 +70,29 @@ pub fn ranges(pool: &Object) -> impl Iterator<Item = Range> {
     pool.list("/spec/addresses").iter().filter_map(|text| range(text.as_str()?))
 }
 
-/// The address assigned to a Service, and the node that holds it.
+/// The address assigned to a Service, and the node that holds it. The address may still be pending.
 pub fn assigned_address(service: &Object) -> Option<(Ipv4Addr, &str)> {
     let holder = service.annotation(HOLDER_ANNOTATION)?;
-    Some((service.text("/status/loadBalancer/ingress/0/ip").parse().ok()?, holder))
+    Some((published_address(service).or_else(|| pending_address(service))?, holder))
+}
+
+/// The address that the Service's status shows to clients.
+pub fn published_address(service: &Object) -> Option<Ipv4Addr> {
+    service.text("/status/loadBalancer/ingress/0/ip").parse().ok()
+}
+
+/// A new address that its holder has yet to serve.
+pub fn pending_address(service: &Object) -> Option<Ipv4Addr> {
+    let mut conditions = AnyObject::of(service).status().conditions();
+    conditions.find(|condition| condition.type_() == PENDING_ADDRESS)?.message().parse().ok()
+}
+
+/// Shows the address to clients.
+pub fn publish(service: &mut Object, address: Ipv4Addr) {
+    let status = json!({"ingress": [{"ip": address, "ipMode": "VIP"}]});
+    Service::edit(service).status().load_balancer().set_json(status);
+
+    AnyObject::edit(service).status().conditions().retain(|condition| condition.type_() != PENDING_ADDRESS);
 }
 
 /// Whether agents serve a Service, so that its address is useless on a node whose agent is down.

@@ -26,6 +26,7 @@ pub mod errors;
 pub mod first_status;
 pub mod fitness;
 pub mod gateway;
+pub mod hold;
 pub mod indexes;
 pub mod ingress;
 pub mod jsonpath;

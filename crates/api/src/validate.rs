@@ -39,8 +39,8 @@ use crate::errors::{ApiError, Cause};
 use crate::kind::Kind;
 use crate::object::Object;
 use crate::reference::Reference;
-use crate::typed::{Image, Map, ObjectMeta, Pod};
-use crate::{containers, names};
+use crate::typed::{Image, Map, ObjectMeta, Pod, Service};
+use crate::{containers, hold, names};
 use values::check_immutable;
 pub use values::immutable_fields;
 
@@ -173,6 +173,7 @@ fn check_metadata(kind: &Kind, object: &Object) -> Vec<Cause> {
     }
 
     causes.extend(check_failover_settings("metadata", object.meta()));
+    causes.extend(check_hold(kind, object));
 
     for owner in object.meta().owner_references() {
         for (field, value) in [
@@ -204,6 +205,19 @@ fn check_failover_settings(field: &str, metadata: ObjectMeta<'_>) -> Vec<Cause> 
         }
     }
     causes
+}
+
+fn check_hold(kind: &Kind, object: &Object) -> Option<Cause> {
+    let value = object.annotation(hold::ANNOTATION)?;
+    let why = match hold::parse(value) {
+        Err(why) => why,
+        Ok(_) if kind == Service::KIND && !hold::selects_pods(object) => {
+            "only a Service that selects pods can hold requests: add a selector, or remove the annotation"
+        }
+        Ok(_) => return None,
+    };
+
+    Some(Cause::invalid(&format!("metadata.annotations[{}]", hold::ANNOTATION), &json!(value), why))
 }
 
 pub(crate) fn check_labels<'a>(field: &str, labels: Map<'a, &'a str>) -> Vec<Cause> {

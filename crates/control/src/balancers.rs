@@ -8,9 +8,9 @@ mod addresses;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use api::balancer::{self, HOLDER_ANNOTATION, request};
+use api::balancer::{self, HOLDER_ANNOTATION, PENDING_ADDRESS, request};
 use api::fitness::Cause;
-use api::typed::ConditionStatus::{False, True};
+use api::typed::ConditionStatus::{False, True, Unknown};
 use api::typed::{Endpoint, EndpointSlice, Node, Service, TrafficPolicy};
 use api::{Object, api_address};
 use jiff::SignedDuration;
@@ -19,6 +19,7 @@ use serde_json::json;
 
 use super::cache::Cached;
 use super::conditions::{self, Condition};
+use super::features;
 use super::health::{self, Health};
 use super::key::ObjectKey;
 use super::service::{READY, needs_address};
@@ -27,6 +28,8 @@ use addresses::{Addresses, Allocation};
 
 /// The reason of the condition if the address is not the one that the annotations request.
 const ADDRESS_KEPT: &str = "AddressKept";
+/// The reason of the conditions while the address is pending.
+const ADDRESS_ASSIGNED: &str = "AddressAssigned";
 /// Nodes with this label hold no address.
 pub(crate) const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
@@ -101,6 +104,10 @@ fn with_status(
         Service::edit(&mut service).status().load_balancer().set_json(json!({}));
     }
 
+    if !matches!(allocation, Some(Ok(_))) {
+        conditions::remove(&mut service, PENDING_ADDRESS);
+    }
+
     let (status, reason, message) = match allocation {
         None => {
             conditions::remove(&mut service, READY);
@@ -108,10 +115,14 @@ fn with_status(
         }
         Some(Ok((Allocation { address, is_kept }, holder))) => {
             service.set_annotation(HOLDER_ANNOTATION, holder);
-            Service::edit(&mut service)
-                .status()
-                .load_balancer()
-                .set_json(json!({"ingress": [{"ip": address, "ipMode": "VIP"}]}));
+
+            // An address stays published while it moves, because DNS records follow it.
+            let is_new = balancer::published_address(cached.object()) != Some(address);
+            if is_new && cx.version >= features::PENDING_ADDRESSES {
+                set_pending(cx, &mut service, address, holder);
+                return service;
+            }
+            balancer::publish(&mut service, address);
 
             let summary = format!("{address} is held by node {holder}");
             if is_kept {
@@ -131,6 +142,18 @@ fn with_status(
     }
 
     service
+}
+
+/// The holder publishes the address once it serves it.
+fn set_pending(cx: &Context<'_>, service: &mut Object, address: Ipv4Addr, holder: &str) {
+    let message = format!("{address} is assigned to node {holder}, which does not serve it yet");
+    let ready = Condition { name: READY, status: Unknown, reason: ADDRESS_ASSIGNED, message: &message };
+    conditions::set(service, &ready, &cx.time());
+
+    let message = address.to_string();
+    let pending =
+        Condition { name: PENDING_ADDRESS, status: True, reason: ADDRESS_ASSIGNED, message: &message };
+    conditions::set(service, &pending, &cx.time());
 }
 
 /// The node that holds the address of these Services. `loads` counts the addresses of each node.

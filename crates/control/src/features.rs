@@ -154,6 +154,10 @@ pub const LASTING_FENCES: Version = RELEASE_0_5;
 pub const NODE_WARNINGS: Version = RELEASE_0_5;
 /// Pods share a cgroup with a memory limit, in which an older agent would not find them.
 pub const MEMORY_PROTECTION: Version = RELEASE_0_5;
+/// Clients wait for the replacement of a Service's last pod. An older node would refuse them.
+pub const HELD_REQUESTS: Version = RELEASE_0_5;
+/// A load balancer's address is published by its holder, once that serves it.
+pub const PENDING_ADDRESSES: Version = RELEASE_0_5;
 
 #[cfg(test)]
 mod tests {

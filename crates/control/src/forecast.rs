@@ -6,22 +6,26 @@
 mod simulation;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use api::annotations::ROLLBACK;
 use api::kinds::Kind;
 use api::network::ClusterNetwork;
 use api::skein_v1::{NodeForecast, PodForecast, WorkloadForecast, risk};
+use api::stacks::STABLE_ADDRESS;
 use api::typed::{DaemonSet, Deployment, EndpointSlice, Node, Pod, ReplicaSet, Service};
-use api::{Object, containers, keys};
+use api::{Object, containers, hold, keys};
 use raft_store::View;
 
 use crate::cache::{Cache, Cached};
 use crate::fencing::Record;
 use crate::key::ObjectKey;
-use crate::{Control, Now, conditions, nodes};
+use crate::{Control, Now, conditions, features, nodes};
 use simulation::{Event, Outcome};
 
 const NO_QUORUM: &str = "No pod is replaced without a quorum";
+/// A ReplicaSet and its Deployment.
+const MAX_OWNER_DEPTH: usize = 2;
 const FROZEN: &str = "The pod is fenced, so it is frozen without a quorum";
 
 /// What a pod is a replica of. A pod without a controller is a workload of its own.
@@ -40,6 +44,8 @@ pub struct Forecaster {
     /// The number of ready replicas.
     ready_replicas: BTreeMap<Workload, usize>,
     terminating_pods: Vec<ObjectKey>,
+    /// The Services whose clients wait for a replacement.
+    holding_services: Vec<Object>,
 }
 
 impl Forecaster {
@@ -48,16 +54,18 @@ impl Forecaster {
         let service_prefix = keys::prefix(Service::KIND, None);
         let mut control =
             Control::load(&view, 0, "", network, |entry| !entry.key().starts_with(service_prefix.as_bytes()));
+        let mut holding_services = Vec::new();
         for entry in view.prefix(service_prefix.as_bytes(), None) {
+            let Ok(service) = Object::from_slice(entry.value()) else { continue };
+
             // Without their owner, its dependents would be garbage.
-            let has_dependents = |service: Object| {
-                control
-                    .cache
-                    .dependents(service.uid())
-                    .any(|(_, dependent)| dependent.kind != EndpointSlice::KIND)
-            };
-            if Object::from_slice(entry.value()).is_ok_and(has_dependents) {
+            let is_other_kind = |(_, dependent): (&ObjectKey, &Cached)| dependent.kind != EndpointSlice::KIND;
+            if control.cache.dependents(service.uid()).any(is_other_kind) {
                 control.update_cache(entry.key(), Some(entry));
+            }
+
+            if hold::of_service(&service).is_some() {
+                holding_services.push(service);
             }
         }
 
@@ -76,7 +84,14 @@ impl Forecaster {
             }
         }
 
-        Forecaster { control, view, now, ready_replicas: ready, terminating_pods: terminating }
+        Forecaster {
+            control,
+            view,
+            now,
+            ready_replicas: ready,
+            terminating_pods: terminating,
+            holding_services,
+        }
     }
 
     /// Completes a forecast that has its node, its quorum and its data.
@@ -164,6 +179,28 @@ impl Forecaster {
         outcome
     }
 
+    /// The shortest hold of the Services and the stable address that lead to a pod.
+    fn hold(&self, pod: &Object) -> Option<Duration> {
+        if self.view.version() < features::HELD_REQUESTS {
+            return None;
+        }
+
+        let selects_pod = |service: &&Object| {
+            let mut selector = Service::of(service).spec().selector().iter();
+            service.namespace() == pod.namespace()
+                && selector.all(|(key, value)| pod.label(key) == Some(value))
+        };
+        let of_services = self.holding_services.iter().filter(selects_pod).filter_map(hold::of_service);
+
+        let owners = std::iter::successors(Some(pod), |object| {
+            self.control.cache.by_uid(object.controller_uid()?).map(|(_, owner)| owner.object())
+        });
+        let top_owner = owners.take(MAX_OWNER_DEPTH + 1).last();
+        let stack_workload = top_owner.filter(|owner| owner.annotation_is_true(STABLE_ADDRESS));
+
+        of_services.chain(stack_workload.and_then(hold::limit)).min()
+    }
+
     fn workloads(&self, partial: &NodeForecast, outcome: &Outcome) -> Vec<WorkloadForecast> {
         let cache = &self.control.cache;
         let displaced = outcome.displaced.iter().filter(|(pod, _)| conditions::is_true(pod, "Ready"));
@@ -173,7 +210,16 @@ impl Forecaster {
             let forecast = affected_workloads.entry(workload(cache, pod)).or_insert_with_key(|workload| {
                 let ready = self.ready_replicas.get(workload).copied().unwrap_or(0);
                 let Workload { namespace, kind, name } = workload.clone();
-                WorkloadForecast { kind, namespace, name, ready, surviving: ready, ..Default::default() }
+                let hold_seconds = self.hold(pod).map(|limit| limit.as_secs());
+                WorkloadForecast {
+                    kind,
+                    namespace,
+                    name,
+                    ready,
+                    surviving: ready,
+                    hold_seconds,
+                    ..Default::default()
+                }
             });
 
             forecast.surviving = forecast.surviving.saturating_sub(1);

@@ -148,6 +148,8 @@ pub enum Allocation<'a> {
     Held {
         address: Ipv4Addr,
         holder: &'a str,
+        /// The holder has yet to serve the address.
+        is_pending: bool,
     },
 }
 
@@ -160,7 +162,11 @@ pub fn allocation<'a>(gateway: &Identity, request: &Request, service: Option<&'a
     if let Some((address, holder)) = balancer::assigned_address(service)
         && request.address.is_none_or(|requested| requested == address)
     {
-        return Allocation::Held { address, holder };
+        return Allocation::Held {
+            address,
+            holder,
+            is_pending: balancer::pending_address(service).is_some(),
+        };
     }
 
     let mut conditions = AnyObject::of(service).status().conditions();

@@ -70,12 +70,17 @@ impl ListeningNode {
     }
 }
 
-/// The address of the proxy's Service, or else those of the listening nodes.
-pub fn published_addresses(service: Option<&Object>, nodes: &[ListeningNode]) -> Vec<String> {
-    match service.and_then(balancer::assigned_address) {
+/// The address of the proxy's Service, or else those of the listening nodes. `None` while that address is pending, when
+/// statuses should stay as they are.
+pub fn published_addresses(service: Option<&Object>, nodes: &[ListeningNode]) -> Option<Vec<String>> {
+    if service.and_then(balancer::pending_address).is_some() {
+        return None;
+    }
+
+    Some(match service.and_then(balancer::assigned_address) {
         Some((address, _)) => vec![address.to_string()],
         None => nodes.iter().map(|node| node.address.clone()).collect(),
-    }
+    })
 }
 
 /// Updates the shared objects, and the status of `only` or else of every Ingress.
@@ -116,10 +121,16 @@ pub(crate) fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step>
     }
 
     let addresses = published_addresses(service.map(|cached| cached.object()), &listeners);
+    let is_address_pending = addresses.is_none();
+    let addresses = addresses.unwrap_or_default();
     let status =
         json!({"ingress": addresses.iter().map(|address| json!({"ip": address})).collect::<Value>()});
 
     let update_status = |(key, cached): (&ObjectKey, &Cached)| {
+        if is_address_pending && is_managed(cached.object()) {
+            return None;
+        }
+
         let was_served = cached.object().annotation(SERVED).is_some();
         let is_served = is_managed(cached.object()) && !addresses.is_empty();
 

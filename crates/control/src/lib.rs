@@ -87,6 +87,7 @@ pub use removal::held_health_check_port;
 pub use revisions::LABEL as REVISION_LABEL;
 pub use scheduler::filter::is_selected_by;
 pub use step::{EventRecord, Now};
+pub use taints::TAINT_EVICTION_REASON;
 pub use volumes::class::LOCAL_PATH;
 pub use volumes::other_schedulers::binding_obstacle;
 pub use volumes::{class, directory, moves, provisioning_error, tentative};

@@ -17,6 +17,9 @@ use super::removal;
 use super::scheduler::filter::tolerates;
 use super::step::{Context, Step};
 
+/// The reason of the `DisruptionTarget` condition of a pod that its node's taint has evicted.
+pub const TAINT_EVICTION_REASON: &str = "DeletionByTaintManager";
+
 fn is_no_execute(taint: Taint<'_>) -> bool {
     taint.effect() == TaintEffect::NoExecute
 }
@@ -95,7 +98,7 @@ pub fn disrupted(cx: &Context<'_>, pod: &Cached) -> Cached {
     let mut object = pod.object().clone();
     let message = "Taint manager: deleting due to NoExecute taint";
     let condition =
-        Condition { name: "DisruptionTarget", status: True, reason: "DeletionByTaintManager", message };
+        Condition { name: "DisruptionTarget", status: True, reason: TAINT_EVICTION_REASON, message };
     conditions::set(&mut object, &condition, &cx.time());
     pod.with_object(object)
 }

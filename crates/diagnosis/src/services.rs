@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use api::Object;
 use api::skein_v1::{BackendState, Health};
-use api::typed::ConditionStatus::{False, True};
+use api::typed::ConditionStatus::{False, True, Unknown};
 use api::typed::{EndpointSlice, Pod, Protocol, Service, ServicePort, ServiceType, Workload};
 use serde_json::Value;
 
@@ -142,6 +142,12 @@ fn own_causes(service: &Object) -> Vec<Cause> {
             Cause::degraded("AddressPending", &message)
                 .remedy("See 'skein address-pool ls', or use the type NodePort"),
         );
+    }
+    if let Some(entry) = condition(service, "LoadBalancerReady", Unknown) {
+        let message = format!("Service {} has no load balancer address: {}", service.name(), entry.message());
+        let holder = service.annotation(api::balancer::HOLDER_ANNOTATION).unwrap_or_default();
+        let remedy = format!("If this lasts, see 'skein why node/{holder}'");
+        causes.push(Cause::progressing("AddressPending", &message).remedy(&remedy));
     }
     if let Some(entry) = condition(service, "PodsInOtherNetwork", True) {
         let remedy = format!("Give the Service and its pods the same annotation {}", api::network::NETWORK);

@@ -13,6 +13,9 @@ use crate::mirror::Recorder;
 
 type FrameResult = Result<Frame<Bytes>, &'static str>;
 
+/// hyper's default flow control window.
+const HTTP2_WINDOW_BYTES: u64 = 1 << 20;
+
 /// The progress of a request body.
 #[derive(Default)]
 pub struct Progress {
@@ -70,6 +73,16 @@ impl Upload {
     /// Some servers merge trailers into the headers, which would let a client add identity headers.
     pub fn drop_trailers(&mut self) {
         self.drops_trailers = true;
+    }
+
+    /// How much of the body the proxy may have to store while nothing reads it. With HTTP/1, it stays in the kernel.
+    pub fn max_buffered_bytes(&self) -> u64 {
+        match &self.source {
+            Some((body, _)) if self.is_http2 => {
+                body.size_hint().upper().unwrap_or(u64::MAX).min(HTTP2_WINDOW_BYTES)
+            }
+            _ => 0,
+        }
     }
 
     /// `None` unless a client sends a body.

@@ -48,7 +48,7 @@ pub fn are_limited() -> bool {
 }
 
 /// The address under which a client's connections are counted.
-fn counted_address(client: IpAddr) -> IpAddr {
+pub(crate) fn counted_address(client: IpAddr) -> IpAddr {
     match client.to_canonical() {
         IpAddr::V4(address) => address.into(),
         IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),

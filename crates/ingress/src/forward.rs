@@ -2,6 +2,7 @@
 //!
 //! A request is retried only if it was never sent, or if it is idempotent and has no body (RFC 9110, 9.2.2).
 
+use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -13,11 +14,12 @@ use hyper::http::request::Parts;
 use hyper::{Request, Response, StatusCode, Uri, Version};
 
 use crate::body::Upload;
+use crate::hold::Waitlist;
 use crate::settings::{Protocol, Settings};
 use crate::upstream::{Dialer, Endpoint, IDLE_TIMEOUT, Lease};
 
 /// The maximum number of endpoints that one request tries.
-const MAX_ENDPOINTS_TRIED: usize = 5;
+pub const MAX_ENDPOINTS_TRIED: usize = 5;
 /// How often a waiting request checks whether it is still making progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// A request that cannot be retried reuses a connection only if it has been idle for less than this. No
@@ -26,19 +28,66 @@ const SAFE_IDLE_TIME: Duration = Duration::from_millis(900);
 
 /// The endpoints of a backend.
 pub struct Pool {
+    pub protocol: Protocol,
     pub endpoints: Vec<Arc<Endpoint>>,
     /// The round-robin counter.
     pub next_index: AtomicUsize,
+    /// Set if requests wait for a replacement of the last endpoint.
+    pub waitlist: Option<Arc<Waitlist>>,
+}
+
+/// What a request can turn to once it has left all endpoints.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Fallback {
+    Nothing,
+    Replacement,
+}
+
+/// No endpoint has responded.
+pub struct Failure {
+    pub status: StatusCode,
+    /// The request, if it may be sent again.
+    pub request: Option<Box<Request<Upload>>>,
+    /// How often it may have reached an endpoint.
+    pub send_count: usize,
+}
+
+impl From<StatusCode> for Failure {
+    fn from(status: StatusCode) -> Failure {
+        Failure { status, request: None, send_count: 0 }
+    }
 }
 
 impl Pool {
     pub async fn forward(
         &self,
-        mut request: Request<Upload>,
+        request: Request<Upload>,
+        client: IpAddr,
         settings: &Settings,
         dialer: &Dialer,
         last_endpoint: &mut Option<Arc<str>>,
     ) -> Result<(Response<Incoming>, Lease), StatusCode> {
+        match &self.waitlist {
+            // Boxed, so that other requests do not carry its state.
+            Some(waitlist) => {
+                Box::pin(waitlist.forward(request, client, settings, dialer, last_endpoint)).await
+            }
+            None => {
+                let outcome = self.attempt(request, settings, dialer, last_endpoint, Fallback::Nothing).await;
+                outcome.map_err(|failure| failure.status)
+            }
+        }
+    }
+
+    /// Tries the endpoints in turn, without waiting for new ones.
+    pub async fn attempt(
+        &self,
+        mut request: Request<Upload>,
+        settings: &Settings,
+        dialer: &Dialer,
+        last_endpoint: &mut Option<Arc<str>>,
+        fallback: Fallback,
+    ) -> Result<(Response<Incoming>, Lease), Failure> {
         let progress = request.body().progress();
         let may_retry =
             progress.is_none() && request.body().is_end_stream() && request.method().is_idempotent();
@@ -48,11 +97,15 @@ impl Pool {
         let (before_start, from_start) = self.endpoints.split_at(start);
         let mut failure = StatusCode::SERVICE_UNAVAILABLE;
         let mut tries = 0..MAX_ENDPOINTS_TRIED;
+        let mut send_count = 0;
 
         for endpoint in from_start.iter().chain(before_start) {
-            let is_lost = || {
-                endpoint.is_lost.load(Relaxed)
-                    && self.endpoints.iter().any(|other| !other.is_lost.load(Relaxed))
+            let is_lost = || match fallback {
+                Fallback::Replacement => endpoint.is_lost.load(Relaxed) || endpoint.is_dead(dialer),
+                Fallback::Nothing => {
+                    endpoint.is_lost.load(Relaxed)
+                        && self.endpoints.iter().any(|other| !other.is_lost.load(Relaxed))
+                }
             };
             if is_lost() || tries.next().is_none() {
                 continue;
@@ -97,9 +150,10 @@ impl Pool {
                 .await;
 
                 if let Some(status) = progress.as_ref().and_then(|body| body.error_status.get()) {
-                    return Err(*status);
+                    return Err((*status).into());
                 }
 
+                send_count += 1;
                 request = match outcome {
                     Some(Ok(response)) => return Ok((response, lease)),
                     Some(Err(mut error)) => error.take_message().or(retry_copy).ok_or(failure)?,
@@ -112,7 +166,7 @@ impl Pool {
             }
         }
 
-        Err(failure)
+        Err(Failure { status: failure, request: Some(Box::new(request)), send_count })
     }
 }
 

@@ -19,6 +19,7 @@ mod framing;
 pub mod fuzzing;
 pub mod gateway;
 mod headers;
+mod hold;
 pub mod ingresses;
 mod listen;
 mod log;
@@ -47,6 +48,8 @@ mod workers;
 
 pub use auth::{AuthLocation, AuthServer, Reach};
 pub use entrance::{Entrance, Entrances};
+pub use hold::admission::{WaitTotals, wait_totals};
+pub use hold::{Hold, Phase};
 pub use listen::{bind, serve};
 pub use outcomes::Outcomes;
 pub use port::Port;

@@ -15,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::body::Upload;
 use crate::clock;
-use crate::forward::{Pool, backend_request};
+use crate::forward::{Fallback, Pool, backend_request};
 use crate::routes::BackendId;
 use crate::settings::Settings;
 use crate::split::Sequence;
@@ -130,8 +130,10 @@ impl RequestCopy {
         let Some(request) = backend_request(head, Upload::recorded(body), endpoint.protocol) else {
             return;
         };
-        let pool = Pool { endpoints: vec![endpoint], next_index: 0.into() };
-        let outcome = pool.forward(request, &Settings::default(), &dialer, &mut None).await;
+        let protocol = endpoint.protocol;
+        let pool = Pool { protocol, endpoints: vec![endpoint], next_index: 0.into(), waitlist: None };
+        let outcome =
+            pool.attempt(request, &Settings::default(), &dialer, &mut None, Fallback::Nothing).await;
 
         // Reading the response keeps the connection reusable.
         if let Ok((mut response, _lease)) = outcome {

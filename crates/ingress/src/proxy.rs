@@ -111,9 +111,14 @@ impl Proxy {
         format!("{route:?} {} {certificate:?}", host_groups.has_tls())
     }
 
-    /// Sets the pod address blocks of dead nodes. Requests waiting for a response from them are aborted.
+    /// Sets the pod blocks and own addresses of dead nodes. Requests waiting for a response from them are aborted.
     pub fn set_dead_blocks(&self, blocks: Vec<api::prefix::Ipv4Net>) {
         self.dialer.dead_blocks.send_replace(blocks);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn waiting_count(&self) -> usize {
+        self.dialer.waiting_requests.count()
     }
 
     /// Waits for new access log lines, and returns all those since the last call.

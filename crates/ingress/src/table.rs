@@ -8,11 +8,14 @@ use std::sync::{Arc, Weak};
 use api::ingress::proxies::TrustedProxies;
 use rustls::sign::CertifiedKey;
 
+use crate::backend_tls::BackendTls;
 use crate::certificates;
 use crate::entrance::{Entrance, Entrances};
 use crate::forward::Pool;
+use crate::hold::{Hold, State, Waitlist};
 use crate::matching::RequestKey;
 use crate::routes::{BackendId, ListenerCertificates, Route, Routes};
+use crate::settings::Protocol;
 use crate::target::HostKeys;
 use crate::upstream::{Endpoint, EndpointKey, Endpoints};
 
@@ -27,6 +30,19 @@ impl Group {
     pub fn ready_pool(&self, backend: BackendId) -> Option<&Pool> {
         self.pools.get(backend.0).filter(|pool| !pool.endpoints.is_empty())
     }
+
+    /// Like [`Group::ready_pool`], but also a pool whose requests can wait for an endpoint.
+    pub fn open_pool(&self, backend: BackendId) -> Option<&Pool> {
+        self.pools.get(backend.0).filter(|pool| !pool.endpoints.is_empty() || pool.waitlist.is_some())
+    }
+}
+
+/// Requests with equal keys can use the same endpoints.
+#[derive(PartialEq, Eq, Hash)]
+struct WaitlistKey {
+    backend: String,
+    protocol: Protocol,
+    tls: Option<BackendTls>,
 }
 
 #[derive(Default)]
@@ -37,6 +53,7 @@ pub struct Table {
     deep_wildcards: usize,
     /// Groups share the connections to an endpoint, and a new group keeps them.
     endpoints: HashMap<EndpointKey, Weak<Endpoint>>,
+    waitlists: HashMap<WaitlistKey, Weak<Waitlist>>,
     pub proxies: TrustedProxies,
     pub entrances: Entrances,
 }
@@ -63,7 +80,7 @@ impl Table {
         let old_group = routes.hosts().find_map(|host| self.groups.get(host)).cloned();
 
         let mut pools = Vec::with_capacity(backends.len());
-        for (index, Endpoints { protocol, ready, lost, reach }) in backends.into_iter().enumerate() {
+        for (index, Endpoints { protocol, ready, lost, reach, hold }) in backends.into_iter().enumerate() {
             let tls = routes.backend_tls.get(&BackendId(index));
             let key_of = |address| EndpointKey { address, protocol, reach: reach.clone(), tls: tls.cloned() };
             for address in lost {
@@ -76,10 +93,32 @@ impl Table {
             let old_pool = old_group.as_ref().and_then(|old_group| old_group.pools.get(index));
             let next_index = old_pool.map_or(0, |pool| pool.next_index.load(Relaxed));
             let endpoints = ready.into_iter().map(|address| self.endpoint(key_of(address))).collect();
-            pools.push(Pool { endpoints, next_index: next_index.into() });
+            let mut pool = Pool { protocol, endpoints, next_index: next_index.into(), waitlist: None };
+
+            pool.waitlist = hold.map(|hold| self.update_waitlist(hold, &pool, tls));
+            pools.push(pool);
         }
 
         Group { pools, routes }
+    }
+
+    /// Passes the pool's endpoints to the requests that wait for its backend.
+    fn update_waitlist(&mut self, hold: Hold, pool: &Pool, tls: Option<&BackendTls>) -> Arc<Waitlist> {
+        let Hold { backend, limit, phase } = hold;
+        let protocol = pool.protocol;
+        let pool = Pool { protocol, endpoints: pool.endpoints.clone(), next_index: 0.into(), waitlist: None };
+        let state = State { pool: pool.into(), limit, phase };
+
+        let weak_waitlist =
+            self.waitlists.entry(WaitlistKey { backend, protocol, tls: tls.cloned() }).or_default();
+        if let Some(waitlist) = weak_waitlist.upgrade() {
+            waitlist.update(state);
+            return waitlist;
+        }
+
+        let waitlist = Arc::new(Waitlist::new(state));
+        *weak_waitlist = Arc::downgrade(&waitlist);
+        waitlist
     }
 
     fn endpoint(&mut self, key: EndpointKey) -> Arc<Endpoint> {
@@ -95,8 +134,9 @@ impl Table {
         endpoint
     }
 
-    /// Forgets the endpoints that nothing uses, and returns the others.
+    /// Forgets the waitlists and endpoints that nothing uses, and returns the other endpoints.
     pub fn live_endpoints(&mut self) -> Vec<Arc<Endpoint>> {
+        self.waitlists.retain(|_, waitlist| waitlist.strong_count() > 0);
         self.endpoints.retain(|_, endpoint| endpoint.strong_count() > 0);
         self.endpoints.values().filter_map(Weak::upgrade).collect()
     }

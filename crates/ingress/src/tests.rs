@@ -4,6 +4,7 @@ mod auth;
 mod borrowed;
 mod canaries;
 mod gateway;
+mod holds;
 mod rewrites;
 mod site;
 mod trusted_proxies;
@@ -236,8 +237,10 @@ impl TestProxy {
 
     fn set_endpoints(&self, ready: Vec<Address>, lost: Vec<Address>) {
         let protocol = self.routes.service_port(0).protocol.unwrap_or_default();
-        self.proxy
-            .update(&[], vec![(self.routes.clone(), vec![Endpoints { protocol, ready, lost, reach: None }])]);
+        self.proxy.update(
+            &[],
+            vec![(self.routes.clone(), vec![Endpoints { protocol, ready, lost, ..Endpoints::default() }])],
+        );
     }
 
     /// Sends `text`, with each `|` replaced by CRLF.

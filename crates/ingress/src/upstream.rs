@@ -24,6 +24,8 @@ use tokio_rustls::TlsConnector;
 use crate::auth::Reach;
 use crate::backend_tls::BackendTls;
 use crate::body::Upload;
+use crate::hold::Hold;
+use crate::hold::admission::WaitingRequests;
 use crate::settings::Protocol;
 use crate::{clock, mirror};
 
@@ -51,6 +53,7 @@ pub struct Endpoints {
     /// Set for an external authentication server. Its certificate is verified, and policies do not admit its
     /// connections as those of the proxy.
     pub reach: Option<Arc<Reach>>,
+    pub hold: Option<Hold>,
 }
 
 /// Connections with equal keys are interchangeable.
@@ -73,7 +76,8 @@ pub struct Dialer {
     /// The connections that mirrors open count separately, so that no other request waits for them.
     mirror_slots: Arc<Semaphore>,
     pub(crate) mirror_copies: Arc<Semaphore>,
-    /// The pod address blocks of dead nodes.
+    pub(crate) waiting_requests: WaitingRequests,
+    /// The pod address blocks and own addresses of dead nodes.
     pub(crate) dead_blocks: tokio::sync::watch::Sender<Vec<api::prefix::Ipv4Net>>,
 }
 
@@ -92,6 +96,7 @@ impl Dialer {
             slots: Arc::new(Semaphore::new(connections)),
             mirror_slots: Arc::new(Semaphore::new(connections.div_ceil(8))),
             mirror_copies: Arc::new(Semaphore::new(mirror::MAX_COPIES)),
+            waiting_requests: WaitingRequests::default(),
             dead_blocks: Default::default(),
         }
     }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
-use super::{Service, ServiceId};
+use super::{Holds, Service, ServiceId, ServicePort};
+use crate::preference::Preference;
 
 /// TCP ports of this node's overlay address in the default network, each with the overlay address of the only peer that
 /// may connect. `None` closes the port. The same port of that peer is reserved for this node's own connections.
@@ -30,6 +31,8 @@ pub struct Services {
     stable_addresses: Arc<StableAddresses>,
     dns_port: Option<u16>,
     platform_pods: Arc<BTreeSet<Ipv4Addr>>,
+    preference: Option<Preference>,
+    holds: Arc<Holds>,
 }
 
 impl Services {
@@ -109,6 +112,35 @@ impl Services {
 
     pub fn set_stable_addresses(&mut self, addresses: StableAddresses) {
         self.stable_addresses = Arc::new(addresses);
+    }
+
+    pub fn preference(&self) -> Option<Preference> {
+        self.preference
+    }
+
+    pub fn set_preference(&mut self, preference: Option<Preference>) {
+        self.preference = preference;
+    }
+
+    pub fn holds(&self) -> &Holds {
+        &self.holds
+    }
+
+    pub fn set_holds(&mut self, holds: Holds) {
+        self.holds = Arc::new(holds);
+    }
+
+    /// The addresses that get new connections from any Service or stable address. They may repeat.
+    pub fn endpoint_addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
+        let endpoints = self.ports().flat_map(|port| port.endpoints.iter().chain(&port.local));
+        let backends = self.stable_addresses.values().flatten().copied();
+
+        endpoints.map(|endpoint| endpoint.address).chain(backends)
+    }
+
+    /// The ports of all Services.
+    pub(crate) fn ports(&self) -> impl Iterator<Item = &ServicePort> {
+        self.by_id.values().flat_map(|service| &service.ports)
     }
 
     /// Whether `address` is a stable address that does not lead to `backend`.

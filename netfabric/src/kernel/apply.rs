@@ -6,7 +6,8 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use super::conntrack::{self, FlowFilter, TranslatedConnection};
+use super::connections;
+use super::conntrack::{self, TranslatedConnection};
 use super::discarded::Deleter;
 use super::ethtool;
 use super::iptables;
@@ -157,6 +158,9 @@ impl Applier<'_> {
                 ignore_missing(wireguard::delete_peer(link, *key)),
             ),
             Action::Table(transaction) => Ok(self.run_nft_script(&script::render(transaction))?),
+            Action::SetHolds(holds) => {
+                Ok(self.run_nft_script(&script::render_holds(holds, portable::clock::monotonic()))?)
+            }
             Action::DeleteConnections { flows, dead } => {
                 let result = self.delete_connections(flows, dead);
                 self.with_context("delete tracked connections".to_owned(), result)
@@ -308,16 +312,32 @@ impl Applier<'_> {
             return Ok(());
         }
 
-        let is_to_dead_node = |connection: &&TranslatedConnection| {
-            dead_blocks.iter().any(|block| block.contains(connection.endpoint.address))
-        };
-        for connection in
-            conntrack::translated(self.netfilter, FlowFilter::All)?.iter().filter(is_to_dead_node)
-        {
-            conntrack::delete(self.netfilter, &connection.key)?;
-        }
+        self.end_connections_to(dead_blocks)
+    }
 
-        Ok(())
+    fn end_connections_to(&self, dead_blocks: &[Ipv4Net]) -> io::Result<()> {
+        let services = &self.desired.services;
+        let node_ports: BTreeSet<(Protocol, u16)> =
+            services.ports().filter_map(|port| Some((port.protocol, port.node_port?))).collect();
+
+        // Other programs may translate connections to a node's own address too.
+        let is_ours = |connection: &TranslatedConnection| {
+            let leads_to_pod = self
+                .desired
+                .networks
+                .iter()
+                .any(|network| network.cidr.contains(connection.endpoint.address));
+            let is_to_node_port = self.node_port_addresses.contains(&connection.address)
+                && node_ports.contains(&(connection.protocol, connection.port));
+
+            leads_to_pod
+                || is_to_node_port
+                || observe::frontend_of(connection, self.desired, self.node_port_addresses).is_some()
+        };
+
+        connections::end_if(self.netfilter, |connection| {
+            dead_blocks.iter().any(|block| block.contains(connection.endpoint.address)) && is_ours(connection)
+        })
     }
 
     fn delete_flows_to_former_backends(&self) -> io::Result<()> {

@@ -2,7 +2,7 @@
 //!
 //! A retransmitted SYN goes to the same endpoint as the first, even if that is gone. So a removed endpoint's
 //! unanswered TCP entries and all its UDP entries are deleted, also at startup for those removed meanwhile.
-//! Established connections are deleted only if its node is dead. A port's first endpoint also deletes its UDP
+//! Established connections are left to [`super::connections`]. A port's first endpoint also deletes its UDP
 //! entries, which would never be translated. A SYN is not retransmitted while it waits up to 3 s for ARP, but
 //! gossip keeps the nodes' ARP entries fresh.
 //!
@@ -15,8 +15,8 @@ use netlink_packet_core::{
     DefaultNla, Emitable, NLM_F_DUMP, NetlinkMessage, NetlinkPayload, Nla, NlasIterator,
 };
 use netlink_packet_netfilter::conntrack::{
-    ConntrackAttribute, ConntrackMessage, ConntrackMessageType, IPTuple, ProtoTuple, Protocol as Number,
-    Status, Tuple,
+    ConntrackAttribute, ConntrackMessage, ConntrackMessageType, IPTuple, ProtoInfo, ProtoInfoTCP, ProtoTuple,
+    Protocol as Number, Status, Tuple,
 };
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
@@ -39,6 +39,8 @@ const NETFILTER_HEADER_BYTES: usize = 4;
 #[derive(Debug, Clone)]
 pub struct TranslatedConnection {
     pub protocol: Protocol,
+    /// The original source.
+    pub client: SocketAddrV4,
     /// The original destination address.
     pub address: Ipv4Addr,
     /// The original destination port.
@@ -47,8 +49,31 @@ pub struct TranslatedConnection {
     pub endpoint: Endpoint,
     /// Whether a reply has been seen.
     pub answered: bool,
+    pub tcp_state: TcpState,
     /// Identifies it for [`delete`].
     pub key: Key,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TcpState {
+    Established,
+    HalfClosed,
+    /// Also that of a UDP flow.
+    NotOpen,
+}
+
+impl TcpState {
+    fn read(protocols: &[ProtoInfo]) -> TcpState {
+        let [ProtoInfo::TCP(fields)] = protocols else { return TcpState::NotOpen };
+
+        // The numbers are those of `enum tcp_conntrack`.
+        let state = fields.iter().find_map(|field| match field {
+            ProtoInfoTCP::State(3) => Some(TcpState::Established),
+            ProtoInfoTCP::State(4 | 5) => Some(TcpState::HalfClosed),
+            _ => None,
+        });
+        state.unwrap_or(TcpState::NotOpen)
+    }
 }
 
 /// A UDP flow whose destination was not translated.
@@ -74,6 +99,7 @@ struct Entry {
     original: Direction,
     reply: Direction,
     status: Status,
+    tcp_state: TcpState,
 }
 
 /// One direction of a connection.
@@ -209,11 +235,13 @@ fn read_entry(response: RawMessage<'_>) -> Option<Entry> {
     let mut original = Vec::new();
     let mut reply = Vec::new();
     let mut status = Status::empty();
+    let mut tcp_state = TcpState::NotOpen;
     for attribute in attributes {
         match attribute {
             ConntrackAttribute::CtaTupleOrig(tuples) => original = tuples,
             ConntrackAttribute::CtaTupleReply(tuples) => reply = tuples,
             ConntrackAttribute::CtaStatus(flags) => status = flags,
+            ConntrackAttribute::CtaProtoInfo(protocols) => tcp_state = TcpState::read(&protocols),
             _ => {}
         }
     }
@@ -223,12 +251,13 @@ fn read_entry(response: RawMessage<'_>) -> Option<Entry> {
         reply: read_direction(&reply),
         key: Key(original),
         status,
+        tcp_state,
     })
 }
 
 impl Entry {
     fn translated(self) -> Option<TranslatedConnection> {
-        let Entry { key, original, reply, status } = self;
+        let Entry { key, original, reply, status, tcp_state } = self;
         if !status.contains(Status::DstNat) {
             return None;
         }
@@ -241,16 +270,18 @@ impl Entry {
 
         Some(TranslatedConnection {
             protocol,
+            client: SocketAddrV4::new(original.source?, original.source_port?),
             address: original.destination?,
             port: original.destination_port?,
             endpoint: Endpoint { address: reply.source?, port: reply.source_port? },
             answered: status.contains(Status::SeenReply),
+            tcp_state,
             key,
         })
     }
 
     fn untranslated(self) -> Option<UntranslatedFlow> {
-        let Entry { key, original, reply, status } = self;
+        let Entry { key, original, reply, status, .. } = self;
         if status.contains(Status::DstNat) || original.protocol? != Number::Udp {
             return None;
         }

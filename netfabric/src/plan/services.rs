@@ -12,6 +12,7 @@ use super::scope::Scope;
 use crate::action::{Action, Failure, Reason, Subject, Transaction};
 use crate::desired::{Desired, Endpoint, Protocol, Service};
 use crate::observed::{Flow, Frontend, Observed};
+use crate::preference::Preference;
 use crate::table::layout::services;
 use crate::table::{Element, MAX_SLOTS};
 
@@ -228,6 +229,10 @@ pub fn delete_stale_connections(
     flows.retain(|flow| {
         frontends.get(&flow.frontend).is_none_or(|target| !target.endpoints.contains(&flow.endpoint))
     });
+
+    if let Some(Preference { address, port, endpoint }) = desired.services.preference() {
+        flows.remove(&Flow { frontend: Frontend::Vip { address, protocol: Protocol::Tcp, port }, endpoint });
+    }
 
     let dead: Vec<_> = desired.dead_blocks.difference(&observed.disconnected_blocks).copied().collect();
     if !flows.is_empty() || !dead.is_empty() {

@@ -7,8 +7,10 @@
 
 mod dns_port;
 mod forgery;
+pub mod holds;
 mod platform;
 pub mod policy;
+pub mod preference;
 pub mod private_ports;
 pub mod services;
 pub mod stable_addresses;
@@ -52,6 +54,7 @@ pub const SETS: &[&str] = &[
 /// Declarations that a table of the same version may lack. Adding them keeps session affinity across an upgrade.
 pub const ADDED_SETS: &[&str] = &[
     "set dns_alive { type ipv4_addr; flags dynamic, timeout; size 8; }",
+    "set preferred { type ipv4_addr; flags dynamic, timeout; size 8; gc-interval 1m; }",
     "counter unpublished { }",
     "counter clear_text { }",
     "counter exposed { }",
@@ -105,6 +108,7 @@ pub fn chains(desired: &Desired, host: HostTraits) -> Vec<Chain> {
             "type filter hook output priority raw; policy accept;",
             [
                 heartbeat(desired),
+                Vec::from_iter(preference::renewal(desired)),
                 untracked_overlay_rules(desired, host, "daddr", "saddr"),
                 untracked_dns_rules(local_dns, &format!("{heartbeat_match}notrack")),
             ]
@@ -148,6 +152,7 @@ pub fn chains(desired: &Desired, host: HostTraits) -> Vec<Chain> {
         .chain([unheard])
         .chain(dns_port::chains(desired, socket_match))
         .chain(stable_addresses::chains(desired))
+        .chain(holds::chains(desired))
         .chain(fixed_chains)
         .collect()
 }
@@ -282,7 +287,7 @@ fn services(desired: &Desired) -> Vec<String> {
         "ip daddr @node_addresses meta l4proto . th dport vmap @port_draw",
     ];
 
-    dns.into_iter().chain(rules.map(String::from)).collect()
+    dns.into_iter().chain(preference::translation(desired)).chain(rules.map(String::from)).collect()
 }
 
 /// A connection that `services` leaves untranslated goes to the first slot of its frontend, if there is one.
@@ -291,7 +296,7 @@ fn services(desired: &Desired) -> Vec<String> {
 /// the new elements. These may lead it to a new chain, which is empty for it, or its slot may be gone. It then returns
 /// to the base chain.
 fn jump_services() -> Vec<String> {
-    let mut rules = vec!["meta l4proto { tcp, udp } jump services".to_owned()];
+    let mut rules = vec![holds::JUMP.to_owned(), "meta l4proto { tcp, udp } jump services".to_owned()];
     rules.extend(slot_translations(0));
 
     rules
@@ -450,6 +455,7 @@ fn arrive(desired: &Desired, local_dns: Option<Ipv4Addr>) -> Vec<String> {
 
     // A client retries after a timeout. By then the proxy is back, or the address has moved.
     rules.push("meta l4proto tcp ct state new ct original ip daddr @balanced jump unheard".to_owned());
+    rules.extend(preference::retry_if_unheard(desired));
     rules.push(
         "ip daddr @node_addresses meta l4proto . th dport @port_empty counter name no_endpoints goto refuse"
             .to_owned(),

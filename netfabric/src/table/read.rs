@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 
 use serde_json::Value;
 
+use super::layout::{holds, preference};
 use super::{Element, RuleId, SLOT_MASK, SLOT_SHIFT, TABLE_NAME, VERSION_PREFIX};
 use crate::desired::{Endpoint, NetworkId, Protocol};
 use crate::net::LinkName;
@@ -70,11 +71,16 @@ fn read_rule(table: &mut Table, body: &Value) {
 fn read_elements(table: &mut Table, body: &Value) {
     let set = string_field(body, "name").unwrap_or_default();
     // These sets are filled by packets, not by plans.
-    if matches!(set, "clients" | "dns_alive") {
+    if matches!(set, "clients" | "dns_alive" | preference::SET) {
         return;
     }
 
-    let elements = body["elem"].as_array().into_iter().flatten();
+    let mut elements = body["elem"].as_array().into_iter().flatten();
+    if holds::SETS.iter().any(|(name, _)| *name == set) {
+        table.has_unknown_holds |= elements.next().is_some();
+        return;
+    }
+
     if RETIRED_MAPS.contains(&set) {
         let slots = elements.filter_map(|element| read_element(set, element));
         table.retired_maps.insert(set.to_owned(), slots.collect());

@@ -1,9 +1,14 @@
 //! Renders a transaction as one line for `nft -i`, with its commands in a valid order.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use super::{Chain, Element, RuleId, TABLE_NAME, VERSION, layout};
 use crate::action::Transaction;
+use crate::desired::Holds;
+
+/// The kernel may round a shorter timeout down to 0, which means that an element never expires.
+const MIN_TIMEOUT_MS: u128 = 10;
 
 /// The commands that carry out `transaction`, separated by semicolons; nft applies all of them or none.
 pub fn render(transaction: &Transaction) -> String {
@@ -16,6 +21,7 @@ pub fn render(transaction: &Transaction) -> String {
         transaction.put_chains.iter().partition(|chain| chain.hook.is_none());
     if !base_chains.is_empty() {
         commands.extend(layout::ADDED_SETS.iter().copied().map(declare_set));
+        commands.extend(layout::holds::declarations().map(|declaration| declare_set(&declaration)));
     }
 
     if base_chains.iter().any(|chain| chain.name == layout::private_ports::INPUT_CHAIN) {
@@ -38,6 +44,27 @@ pub fn render(transaction: &Transaction) -> String {
 
     for name in &transaction.delete_maps {
         commands.push(format!("delete map inet {TABLE_NAME} {name}"));
+    }
+
+    commands.join("; ")
+}
+
+/// The commands that replace all holds. Deleting single elements would fail for one that has just expired.
+pub fn render_holds(holds: &Holds, now: Instant) -> String {
+    let mut elements_by_set: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for (hold, end) in holds {
+        let remaining_ms = end.saturating_duration_since(now).as_millis();
+
+        if remaining_ms >= MIN_TIMEOUT_MS {
+            let (set, key) = layout::holds::element(*hold);
+            elements_by_set.entry(set).or_default().push(format!("{key} timeout {remaining_ms}ms"));
+        }
+    }
+
+    let mut commands =
+        Vec::from(layout::holds::SETS.map(|(set, _)| format!("flush set inet {TABLE_NAME} {set}")));
+    for (set, elements) in elements_by_set {
+        commands.push(format!("add element inet {TABLE_NAME} {set} {{ {} }}", elements.join(", ")));
     }
 
     commands.join("; ")

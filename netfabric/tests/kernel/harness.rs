@@ -266,6 +266,16 @@ impl World {
         self.nodes[index].fabric.as_mut().unwrap().reconcile_full(desired).await
     }
 
+    /// One pass on a node, with a change to its usual state. It must not fail.
+    pub async fn pass_with(&mut self, index: usize, change: impl FnOnce(&mut Desired)) -> Report {
+        let mut desired = self.desired(index);
+        change(&mut desired);
+
+        let report = self.nodes[index].fabric.as_mut().unwrap().reconcile(desired.into()).await;
+        assert_eq!(report.failures, []);
+        report
+    }
+
     pub fn desired(&self, index: usize) -> Desired {
         let node = &self.nodes[index];
         let is_live_peer =

@@ -7,14 +7,17 @@
     reason = "a test may panic, starts clients and servers as threads, and measures time"
 )]
 
+mod connections;
 mod dns;
 mod docker;
 mod encryption;
 mod foreign_rules;
 mod harness;
+mod holds;
 mod host;
 mod isolation;
 mod pods;
+mod preference;
 mod private_ports;
 mod raw_sockets;
 mod recovery;

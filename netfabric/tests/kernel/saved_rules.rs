@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use netfabric::encryption::{Encryption, PrivateKey, PublicKey, Slot, Tunnel};
 use netfabric::*;
@@ -59,6 +59,16 @@ fn every_feature(world: &World) -> Desired {
     services.set_stable_addresses(
         [([10, 42, 255, 1].into(), [local, remote].into()), ([10, 42, 255, 2].into(), [].into())].into(),
     );
+
+    let endpoint = Endpoint { address: world.nodes[0].underlay(), port: 6443 };
+    services.set_preference(Some(preference::Preference {
+        address: [10, 43, 0, 1].into(),
+        port: 443,
+        endpoint,
+    }));
+
+    let holds = [Hold::NodePort(30_002), Hold::StartingEndpoint(endpoint)];
+    services.set_holds(holds.map(|hold| (hold, Instant::now() + Duration::from_secs(600))).into());
 
     desired
 }

@@ -74,7 +74,8 @@ fn service_endpoints(
     read_keys: &mut BTreeSet<Key>,
 ) -> Result<Endpoints, String> {
     let ServicePort { namespace, service: name, .. } = service_port;
-    let endpoints = backends.endpoints(service_port, read_keys)?;
+    // A replacement's policies would have to be checked again, so nothing waits for one.
+    let endpoints = Endpoints { hold: None, ..backends.endpoints(service_port, read_keys)? };
 
     let service = get(view, Service::KIND, namespace, name);
     if service.is_some_and(|service| !Service::of(&service).spec().external_name().is_empty()) {
@@ -191,8 +192,8 @@ impl<'a> Client<'a> {
         Ok(Endpoints {
             protocol,
             ready: vec![(host.into(), port)],
-            lost: Vec::new(),
             reach: Some(Arc::new(reach)),
+            ..Endpoints::default()
         })
     }
 

@@ -5,26 +5,38 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use agent_cluster::clock;
 use agent_cluster::identity::roster;
 use agent_cluster::store::object_cache::{Key, ObjectCache};
 use api::typed::{EndpointSlice, Node, Service, ServicePort};
 use api::{keys, typed};
+use control::features;
 use control::health::Health;
-use ingress::{Endpoints, Protocol};
+use ingress::{Endpoints, Hold, Phase, Protocol};
 use raft_store::View;
 use serde_json::Value;
 
+use crate::network::holds::{self, Holds, Supply};
 use crate::network::networks::Networks;
-use crate::network::services::{Slice, Tier, slice};
+use crate::network::services::{Candidate, Slice, Tier, slice};
+use crate::network::unhealthy::UnhealthyNode;
+
+#[derive(PartialEq)]
+struct ServiceSpec {
+    ports: Vec<Value>,
+    external_name: String,
+    hold: Option<holds::Request>,
+}
 
 pub struct Backends {
-    /// The ports and the external name of each.
-    services: ObjectCache<(Vec<Value>, String)>,
+    services: ObjectCache<ServiceSpec>,
     slices: ObjectCache<Slice>,
     /// The keys of Services and their slices.
     slices_by_service: BTreeSet<(Key, Key)>,
-    unhealthy: ObjectCache<(String, Health)>,
+    unhealthy: ObjectCache<UnhealthyNode>,
     suspected: BTreeSet<String>,
+    holds: Holds<Key>,
+    are_holds_enabled: bool,
 }
 
 impl Default for Backends {
@@ -32,14 +44,18 @@ impl Default for Backends {
         Backends {
             services: ObjectCache::of(Service::KIND, |service| {
                 let spec = Service::of(service).spec();
-                Some((spec.ports().map(Value::from).collect(), spec.external_name().into()))
+                Some(ServiceSpec {
+                    ports: spec.ports().map(Value::from).collect(),
+                    external_name: spec.external_name().into(),
+                    hold: holds::Request::of_service(service),
+                })
             }),
             slices: ObjectCache::of(EndpointSlice::KIND, slice),
             slices_by_service: BTreeSet::new(),
-            unhealthy: ObjectCache::of(Node::KIND, |node| {
-                Some((node.name().into(), Health::of(node))).filter(|(_, health)| *health != Health::Healthy)
-            }),
+            unhealthy: ObjectCache::of(Node::KIND, UnhealthyNode::of),
             suspected: BTreeSet::new(),
+            holds: Holds::new(),
+            are_holds_enabled: false,
         }
     }
 }
@@ -48,6 +64,9 @@ impl Backends {
     /// Advances to this view. Returns the keys of the changed Services, or `None` if a node's health has changed.
     pub fn follow(&mut self, view: &View, suspected: BTreeSet<String>) -> Option<BTreeSet<Key>> {
         let mut affects_all = std::mem::replace(&mut self.suspected, suspected) != self.suspected;
+        let are_holds_enabled = view.version() >= features::HELD_REQUESTS;
+        affects_all |= std::mem::replace(&mut self.are_holds_enabled, are_holds_enabled) != are_holds_enabled;
+
         let mut changed_services = BTreeSet::new();
         self.unhealthy.advance_to(view, |_, _, _| affects_all = true);
         self.services.advance_to(view, |key, _, _| changed_services.extend([key.clone()]));
@@ -59,26 +78,78 @@ impl Backends {
             changed_services.extend(old.iter().chain(&new).map(|slice| slice.service.clone()));
         });
 
+        let mut observed_services = changed_services.clone();
+        if affects_all {
+            observed_services.extend(self.holds.keys().cloned());
+        }
+        changed_services.extend(self.follow_holds(view, &observed_services));
+
         (!affects_all).then_some(changed_services)
     }
 
-    /// The address blocks of dead nodes.
-    pub fn dead_blocks(&self, view: &View) -> Vec<api::prefix::Ipv4Net> {
-        let dead_nodes: Vec<_> = self
-            .unhealthy
-            .values()
-            .filter(|(_, health)| *health == Health::Dead)
-            .map(|(name, _)| name)
-            .collect();
+    /// Records the endpoints of these Services. Returns those whose hold has changed for another reason.
+    fn follow_holds(&mut self, view: &View, services: &BTreeSet<Key>) -> BTreeSet<Key> {
+        let now = clock::monotonic();
+
+        for key in services {
+            let Some(request) = self.services.get(key).and_then(|spec| spec.hold.clone()) else {
+                self.holds.remove(key, now);
+                continue;
+            };
+
+            let slices = self.slice_keys(key.clone()).filter_map(|key| self.slices.get(key));
+            let tiers =
+                slices.flat_map(|slice| &slice.endpoints).filter_map(|candidate| self.tier(candidate));
+            let supply = Supply::of(tiers.min());
+            self.holds.observe(key, request, supply, now);
+        }
+
+        let changed_services = self.holds.advance(view, now);
+        // The packet rules count the same waits.
+        self.holds.take_ended();
+
+        changed_services
+    }
+
+    /// `None` on a dead node.
+    fn tier(&self, candidate: &Candidate) -> Option<Tier> {
+        let node = self.unhealthy.values().find(|node| node.name == candidate.node);
+        if node.is_some_and(|node| node.health == Health::Dead) {
+            return None;
+        }
+
+        Some(candidate.tier(node.is_some() || self.suspected.contains(&candidate.node)))
+    }
+
+    /// The address blocks of dead nodes, except this one: a node that returns may read of its own death.
+    pub fn dead_blocks(&self, view: &View, own_name: &str) -> Vec<api::prefix::Ipv4Net> {
+        let is_dead = |node: &&UnhealthyNode| node.health == Health::Dead && node.name != own_name;
+        let dead_nodes: Vec<_> = self.unhealthy.values().filter(is_dead).collect();
         if dead_nodes.is_empty() {
             return Vec::new();
         }
 
         let networks = Networks::from_view(view);
-        let members = roster::read_members(view);
-        let members = members.iter().filter(|member| dead_nodes.contains(&&member.name));
+        let mut blocks = Vec::new();
+        for member in roster::read_members(view) {
+            if let Some(node) = dead_nodes.iter().find(|node| node.name == member.name) {
+                blocks.extend(node.blocks(&member, &networks));
+            }
+        }
 
-        members.flat_map(|member| networks.all().filter_map(|network| network.block(member.block))).collect()
+        blocks
+    }
+
+    fn hold(&self, service: &Key, port: &str, best_tier: Option<Tier>) -> Option<Hold> {
+        let limit = self.services.get(service)?.hold.as_ref().filter(|_| self.are_holds_enabled)?.limit;
+
+        let phase = match self.holds.phase(service) {
+            Some(holds::Phase::Waiting { until }) => Phase::Waiting { until },
+            _ if best_tier == Some(Tier::ReadySuspected) => Phase::Suspected,
+            Some(holds::Phase::Starting { until }) => Phase::Starting { until },
+            None => Phase::Idle,
+        };
+        Some(Hold { backend: format!("{}:{port}", String::from_utf8_lossy(service)), limit, phase })
     }
 
     /// The backend's endpoints, or why it can have none. Adds the keys of the Services that it reads to `read_keys`.
@@ -107,30 +178,27 @@ impl Backends {
 
         let mut tiers: BTreeMap<Tier, Vec<(String, u16)>> = BTreeMap::new();
         let mut lost = Vec::new();
-        for slice in self.slice_keys(key).filter_map(|key| self.slices.get(key)) {
+        for slice in self.slice_keys(key.clone()).filter_map(|key| self.slices.get(key)) {
             let Some((_, number)) = slice.ports.iter().find(|(name, _)| name == port.name()) else {
                 continue;
             };
 
             for candidate in &slice.endpoints {
                 let address = (candidate.endpoint_address.to_string(), *number);
-                let node_health = self.unhealthy.values().find(|(name, _)| *name == candidate.node);
-                if let Some((_, Health::Dead)) = node_health {
-                    lost.push(address);
-                    continue;
+                match self.tier(candidate) {
+                    Some(tier) => tiers.entry(tier).or_default().push(address),
+                    None => lost.push(address),
                 }
-
-                let is_suspected = node_health.is_some() || self.suspected.contains(&candidate.node);
-                tiers.entry(candidate.tier(is_suspected)).or_default().push(address);
             }
         }
 
+        let hold = self.hold(&key, port.name(), tiers.keys().next().copied());
         let ready = tiers.pop_first().map(|(_, addresses)| addresses).unwrap_or_default();
         // A terminating pod on a healthy node is not lost: it finishes the requests that it has.
         tiers.remove(&Tier::Terminating);
         lost.extend(tiers.into_values().flatten());
 
-        Ok(Endpoints { protocol, ready, lost, reach: None })
+        Ok(Endpoints { protocol, ready, lost, reach: None, hold })
     }
 
     /// The keys of a Service's EndpointSlices.
@@ -150,7 +218,7 @@ impl Backends {
         let key = keys::object(Service::KIND, namespace, name).into_bytes();
         read_keys.insert(key.clone());
 
-        let (ports, external_name) = self
+        let ServiceSpec { ports, external_name, .. } = self
             .services
             .get(&key)
             .ok_or_else(|| format!("Service {name} not found in namespace {namespace}"))?;

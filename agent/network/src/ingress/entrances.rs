@@ -1,6 +1,7 @@
 //! Finds out for the proxy which addresses belong to Gateways.
 
-use std::net::SocketAddrV4;
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddrV4};
 
 use agent_cluster::store::object_cache::ObjectCache;
 use api::Object;
@@ -37,6 +38,11 @@ impl Addresses {
         self.services.advance_to(view, |_, _, _| has_changed = true);
         self.pools.advance_to(view, |_, _, _| has_changed = true);
         has_changed
+    }
+
+    /// The load balancer addresses that [`Addresses::entrances`] covers.
+    pub fn assigned(&self) -> BTreeSet<Ipv4Addr> {
+        self.services.values().filter_map(balancer::assigned_address).map(|(address, _)| address).collect()
     }
 
     pub fn entrances(&self) -> Entrances {

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use agent_cluster::cluster::Cluster;
 use agent_cluster::mesh::wire::{Request, Response};
-use agent_cluster::store::read_unversioned;
+use agent_cluster::store::{get_shared, read_unversioned};
 use agent_cores::timing;
+use api::fitness::Cause;
 use api::kinds::Kind;
-use api::typed::{EndpointSlice, Service};
+use api::typed::{EndpointSlice, Node, Service};
 use api::{Object, keys};
 use control::features::KERNEL_PROBES;
 use futures_util::future::join_all;
@@ -19,50 +20,60 @@ use super::stable_addresses;
 use crate::network::FabricHandle;
 use control::health::{Health, nodes_with_health};
 
-/// Waits until the pod gets no new Service connections, for at most half of its grace period.
+/// Waits until the pod gets no new Service connections.
+///
+/// The wait for the other nodes does not depend on the grace period: a short one says that the pod stops quickly, not that
+/// they are fast.
 pub async fn wait_until_drained(cluster: &Cluster, fabric: &FabricHandle, pod: &Object, grace: Duration) {
     let gets_connections =
         |view: &View| is_selected_by_service(view, pod) || stable_addresses::is_backend(view, pod);
 
     if !grace.is_zero() && gets_connections(&cluster.store.view()) {
-        let limit = timing::LEAVE_SERVICES.get().min(grace / 2);
-        let _ = tokio::time::timeout(limit, wait_until_removed_everywhere(cluster, fabric, pod)).await;
+        let removal = wait_until_removed_everywhere(cluster, fabric, pod);
+        let _ = tokio::time::timeout(timing::LEAVE_ALL_NODES.get(), removal).await;
     }
 }
 
 async fn wait_until_removed_everywhere(cluster: &Cluster, fabric: &FabricHandle, pod: &Object) {
     // Not a subscription: its view may end in a stream write, which older nodes never confirm.
     let mut views = cluster.store.objects();
-    let Ok(view) = views.wait_for(|view| !is_active_endpoint(view, pod)).await.map(|view| view.clone())
-    else {
-        return;
-    };
+    let updated_view =
+        async { views.wait_for(|view| !is_active_endpoint(view, pod)).await.map(|view| view.clone()) };
+
+    // Without a leader, the endpoints do not change.
+    let Ok(Ok(view)) = tokio::time::timeout(timing::LEAVE_SERVICES.get(), updated_view).await else { return };
     if view.version() < KERNEL_PROBES {
         return tokio::time::sleep(timing::LEAVE_FALLBACK.get()).await;
     }
 
     let dead_nodes = nodes_with_health(&view, |health| health == Health::Dead);
     let members = cluster.roster.all().into_iter().filter(|member| !dead_nodes.contains(&member.name));
-    join_all(
-        members.map(|member| {
-            wait_until_applied_or_suspected(cluster, fabric, member.node_id(), view.revision())
-        }),
-    )
-    .await;
+    let revision = view.revision();
+
+    let waits = members.map(|member| {
+        let node = get_shared(&view, Node::KIND, "", &member.name);
+        let is_unfit = node.is_some_and(|node| Cause::of(&node).is_some());
+        wait_until_applied_or_suspected(cluster, fabric, member.node_id(), revision, is_unfit)
+    });
+    let waits: Vec<_> = waits.collect();
+
+    drop(view);
+    join_all(waits).await;
 
     // Lets the pod answer the connections that are already in flight.
     tokio::time::sleep(timing::LEAVE_DRAIN.get()).await;
 }
 
-/// Like [`wait_for_revision`], but waits only a fixed time for a suspected member, which may just be slow.
+/// Like [`wait_for_revision`], but waits only a fixed time for a suspected or unfit member, which may just be slow.
 async fn wait_until_applied_or_suspected(
     cluster: &Cluster,
     fabric: &FabricHandle,
     member: NodeId,
     revision: Revision,
+    is_unfit: bool,
 ) {
     let suspicion_timeout = async {
-        let _ = cluster.suspects.clone().wait_for(|suspects| suspects.contains(&member)).await;
+        let _ = cluster.suspects.clone().wait_for(|suspects| is_unfit || suspects.contains(&member)).await;
         tokio::time::sleep(timing::LEAVE_FALLBACK.get()).await;
     };
     tokio::select! {

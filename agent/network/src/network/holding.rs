@@ -85,14 +85,21 @@ impl Holder {
     }
 }
 
-/// Publishes the addresses that this node may hold, once they are known. Runs until the process ends.
-pub async fn run(
-    store: Store,
-    node_name: String,
-    held: watch::Sender<Option<Held>>,
-    routed_holding: watch::Sender<Holding>,
-    handover_failure: watch::Sender<Option<String>>,
-) {
+pub struct Channels {
+    /// The addresses that this node may hold, once they are known.
+    pub held: watch::Sender<Option<Held>>,
+    /// Those that the rules translate.
+    pub covered: watch::Receiver<Held>,
+    /// Those that it has announced since.
+    pub announced: watch::Sender<Addresses>,
+    pub routed_holding: watch::Sender<Holding>,
+    pub handover_failure: watch::Sender<Option<String>>,
+}
+
+/// Runs until the process ends.
+pub async fn run(store: Store, node_name: String, channels: Channels) {
+    let Channels { held, mut covered, announced, routed_holding, handover_failure } = channels;
+
     store.startup_view().await;
     let mut changes = store.subscribe().kinds(&[Service::KIND, Node::KIND]);
     let mut services = ObjectCache::of(Service::KIND, |service| {
@@ -141,7 +148,11 @@ pub async fn run(
         let all_held = Held { arp: to_hold.clone(), routed };
         held.send_if_modified(|current| current.replace(all_held.clone()).as_ref() != Some(&all_held));
 
-        let agent_addresses = responder.respond(&store.view(), &to_hold, has_quorum);
+        // A connection that arrives before its rules is never translated.
+        let covered_addresses = covered.borrow_and_update().clone();
+        let servable = &to_hold & &covered_addresses.arp;
+        let agent_addresses = responder.respond(&store.view(), &servable, has_quorum);
+
         // The previous holder's last announcement may have arrived after the first round.
         let is_rewrite_due =
             !to_hold.is_empty() && holder.confirmed_rounds % RESTORE_TABLE_ROUNDS == INITIAL_ANNOUNCE_ROUNDS;
@@ -149,12 +160,17 @@ pub async fn run(
             write_arp_rules(to_hold.clone()).await;
         }
 
-        if should_announce && !to_hold.is_empty() {
+        let taken = &servable | &(&all_held.routed & &covered_addresses.routed);
+        if should_announce && !servable.is_empty() {
             let _ = blocking(move || {
-                arp::announce(&to_hold);
+                arp::announce(&servable);
                 agent_addresses.into_iter().try_for_each(arp::announce_unassigned)
             })
             .await;
+        }
+
+        if should_announce && *announced.borrow() != taken {
+            announced.send_replace(taken);
         }
 
         assigned = latest_assigned;
@@ -165,8 +181,12 @@ pub async fn run(
             tokio::select! {
                 () = &mut pause, if !assigned.is_empty() => break,
                 changed = changes.changed() => if changed.is_err() { return },
+                Ok(()) = covered.changed() => has_changed = true,
             }
-            (assigned, has_changed) = read_assigned();
+
+            let (latest_assigned, has_new_changes) = read_assigned();
+            assigned = latest_assigned;
+            has_changed |= has_new_changes;
         }
     }
 }

@@ -8,10 +8,12 @@ use std::net::Ipv4Addr;
 use agent_cluster::store::object_cache::{Key, ObjectCache};
 use api::network::{ClusterNetwork, Network};
 use api::{Object, balancer, keys, typed};
+use netfabric::preference::Preference;
 use netfabric::{Balancer, Endpoint, Protocol, Service, ServiceId, ServicePort, Traffic};
 use raft_store::View;
 
 use super::holding::Held;
+use super::holds::{self, Supply};
 use super::networks::{self, NetworkChoice, Networks};
 
 /// The default timeout of session affinity, as in Kubernetes.
@@ -42,6 +44,7 @@ struct ServiceSpec {
     network: NetworkChoice,
     traffic: Traffic,
     is_of_gateway: bool,
+    hold: Option<holds::Request>,
 }
 
 #[derive(PartialEq)]
@@ -109,6 +112,10 @@ pub struct Services {
     stale: BTreeSet<Key>,
     excluded: Excluded,
     held_addresses: Held,
+    /// By the key of the Service at the API's address.
+    preferences: BTreeMap<Key, Preference>,
+    /// The keys of the changed Services that ask for a hold, or did.
+    hold_changes: BTreeSet<Key>,
 }
 
 impl Services {
@@ -129,6 +136,8 @@ impl Services {
             stale: BTreeSet::new(),
             excluded: Excluded::default(),
             held_addresses: Held::default(),
+            preferences: BTreeMap::new(),
+            hold_changes: BTreeSet::new(),
         }
     }
 
@@ -138,6 +147,10 @@ impl Services {
         self.specs.advance_to(view, |key, before, after| {
             if let (Some(before), None) = (before, after) {
                 table.remove(&before.id);
+            }
+            self.preferences.remove(key);
+            if before.is_some_and(|before| before.hold.is_some()) {
+                self.hold_changes.insert(key.clone());
             }
             stale.insert(key.clone());
         });
@@ -179,6 +192,10 @@ impl Services {
         self.excluded = excluded;
     }
 
+    pub(super) fn excluded(&self) -> &Excluded {
+        &self.excluded
+    }
+
     pub(super) fn held_addresses(&self) -> &Held {
         &self.held_addresses
     }
@@ -207,13 +224,53 @@ impl Services {
     pub fn desired(&mut self, node_name: &str) -> netfabric::Services {
         for key in std::mem::take(&mut self.stale) {
             let Some(spec) = self.specs.get(&key) else { continue };
-            match self.build(&key, spec, node_name) {
+            let mut service = self.build(&key, spec, node_name);
+
+            if spec.vip == self.api_addresses[0] {
+                match service.as_mut().and_then(prefer_own_agent) {
+                    Some(preference) => self.preferences.insert(key.clone(), preference),
+                    None => self.preferences.remove(&key),
+                };
+            }
+
+            match service {
                 Some(service) => self.table.insert(service),
                 None => self.table.remove(&spec.id),
             }
+
+            if spec.hold.is_some() {
+                self.hold_changes.insert(key);
+            }
         }
 
+        self.table.set_preference(self.preferences.values().next().copied());
         self.table.clone()
+    }
+
+    /// A Service as [`Services::desired`] has last built it.
+    pub(super) fn get(&self, key: &Key) -> Option<&Service> {
+        self.table.get(&self.specs.get(key)?.id)
+    }
+
+    /// The changed Services that ask for a hold, with their endpoints, and those that no longer do.
+    pub(super) fn take_hold_changes(&mut self) -> Vec<(Key, Option<(holds::Request, Supply)>)> {
+        let keys = std::mem::take(&mut self.hold_changes);
+
+        let request_of = |key: &Key| {
+            let request = self.specs.get(key)?.hold.clone()?;
+
+            let candidates = self.slices_of(key).into_iter().flat_map(|slice| &slice.endpoints);
+            let alive = candidates.filter(|candidate| !self.excluded.dead.contains(&candidate.node));
+            Some((request, Supply::of(alive.map(|candidate| candidate.tier(false)).min())))
+        };
+        keys.into_iter().map(|key| (key.clone(), request_of(&key))).collect()
+    }
+
+    fn slices_of(&self, key: &Key) -> Vec<&Slice> {
+        let pairs = self.slices_by_service.range((key.clone(), Key::new())..);
+        let own_pairs = pairs.take_while(|(service, _)| service == key);
+
+        own_pairs.filter_map(|(_, slice)| self.slices.get(slice)).collect()
     }
 
     #[cfg(test)]
@@ -222,11 +279,7 @@ impl Services {
     }
 
     fn build(&self, key: &Key, spec: &ServiceSpec, node_name: &str) -> Option<Service> {
-        let slices = self
-            .slices_by_service
-            .range((key.clone(), Key::new())..)
-            .take_while(|(service, _)| service == key);
-        let slices: Vec<&Slice> = slices.filter_map(|(_, slice)| self.slices.get(slice)).collect();
+        let slices = self.slices_of(key);
         let candidates = slices.iter().flat_map(|slice| &slice.endpoints);
         let ready = candidates.filter(|endpoint| endpoint.is_ready).map(|endpoint| endpoint.endpoint_address);
         let unready = slices.iter().flat_map(|slice| &slice.unready).copied();
@@ -303,6 +356,19 @@ impl Services {
     }
 }
 
+/// Takes this node's agent out of the API's endpoints, and prefers it instead. The others then get the connections only
+/// while it cannot serve them.
+fn prefer_own_agent(service: &mut Service) -> Option<Preference> {
+    let port = service.ports.iter_mut().find(|port| port.protocol == Protocol::Tcp)?;
+    let endpoint = *port.local.first().filter(|endpoint| port.endpoints.contains(endpoint))?;
+
+    if port.endpoints.len() > 1 {
+        port.endpoints.retain(|other| *other != endpoint);
+    }
+
+    Some(Preference { address: service.vip, port: port.port, endpoint })
+}
+
 /// Only the node that translates a connection knows which Gateway it was for, so it never goes to another node's proxy.
 /// A node without a proxy translates nothing, and its clients reach the holder as external ones do.
 fn gateway_port(port: ServicePort) -> Option<ServicePort> {
@@ -337,6 +403,7 @@ fn service_spec(service: &Object) -> Option<ServiceSpec> {
         network: NetworkChoice::of(service),
         traffic: traffic(service),
         is_of_gateway: api::gateway::address::is_service(service),
+        hold: holds::Request::of_service(service),
     })
 }
 

@@ -57,6 +57,9 @@ pub struct Assignment {
     pub owner: Owner,
     /// The names that resolve to the address, in lower case.
     pub names: BTreeSet<String>,
+    /// How long clients wait for the replacement of the service's last pod.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hold_ms: Option<u64>,
 }
 
 fn key(address: Ipv4Addr) -> String {

@@ -111,7 +111,7 @@ fn suspicion_of_a_node_without_endpoints_concerns_only_the_two_before_it() {
 }
 
 #[test]
-fn api_requests_go_to_the_next_eight_agents_that_are_not_suspected() {
+fn api_requests_go_to_the_own_agent_and_else_to_the_next_that_are_not_suspected() {
     let mut cluster = Cluster::new();
     cluster.roster.replace((1..=30).map(member).collect());
 
@@ -138,13 +138,20 @@ fn api_requests_go_to_the_next_eight_agents_that_are_not_suspected() {
 
         let desired = state.desired(&me, &cluster.roster, &suspects, Vec::new());
         let service = desired.services.get(&"default/api".into()).unwrap();
-        service.ports[0].endpoints.iter().map(|endpoint| endpoint.address.octets()[3]).collect()
+        let preferred = desired.services.preference().map(|preference| preference.endpoint);
+        preferred
+            .iter()
+            .chain(&service.ports[0].endpoints)
+            .map(|endpoint| endpoint.address.octets()[3])
+            .collect()
     };
 
     assert_eq!(agents_of(1, &[]), [1, 2, 3, 4, 5, 6, 7, 8]);
     assert_eq!(agents_of(1, &[9, 30]), agents_of(1, &[]));
     assert_eq!(agents_of(1, &[2, 3]), [1, 4, 5, 6, 7, 8, 9, 10]);
-    assert_eq!(agents_of(28, &[]), [1, 2, 3, 4, 5, 28, 29, 30]);
+    assert_eq!(agents_of(28, &[]), [28, 1, 2, 3, 4, 5, 29, 30]);
+    assert_eq!(agents_of(1, &Vec::from_iter(2..=30)), [1, 1], "the last agent is also the fallback");
+    assert_eq!(agents_of(1, &[1]), [2, 3, 4, 5, 6, 7, 8, 9]);
 }
 
 #[test]

@@ -95,6 +95,12 @@ pub fn warnings(service: &Object, _namespace: &str, view: &View) -> Vec<String> 
         ));
     }
 
+    if view.version() < features::HELD_REQUESTS && api::hold::limit(service).is_some() {
+        let name = api::hold::ANNOTATION;
+        warnings
+            .push(format!("{name} has no effect until all nodes are upgraded: see 'skein cluster status'"));
+    }
+
     if view.version() < features::SHARED_ADDRESSES && Request::of(service) != Request::of_spec(service) {
         let why = "load balancer annotations have no effect until all nodes are upgraded: see 'skein cluster status'";
         warnings.push(why.into());

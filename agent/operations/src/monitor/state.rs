@@ -198,6 +198,15 @@ fn add_traffic(page: &mut Page) {
     let seconds =
         totals.iter().map(|(name, totals)| (labels([("ingress", name)]), totals.time.as_secs_f64()));
     page.add("skein_ingress_request_seconds_total", "Time until the end of those requests", seconds);
+
+    let ingress::WaitTotals { waiting, answered, failed, abandoned, rejected, time } = ingress::wait_totals();
+    let outcomes =
+        [("answered", answered), ("failed", failed), ("abandoned", abandoned), ("rejected", rejected)];
+    let outcomes = outcomes.map(|(outcome, count)| (labels([("outcome", outcome)]), count as f64));
+
+    page.gauge("skein_ingress_waiting_requests", "Requests that wait for a replacement", waiting as f64);
+    page.add("skein_ingress_waits_total", "Requests that had to wait for a replacement", outcomes);
+    page.add("skein_ingress_wait_seconds_total", "Time that they waited", [(labels([]), time.as_secs_f64())]);
 }
 
 async fn add_connection_table(page: &mut Page) {

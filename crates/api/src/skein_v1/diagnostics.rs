@@ -119,6 +119,9 @@ pub struct WorkloadForecast {
     pub recovered: usize,
     /// Seconds from the detection of the failure until the first replacement is started, if there is one.
     pub replaced_after_seconds: Option<u64>,
+    /// How long its clients wait for a replacement: the shortest hold among its Services that have one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hold_seconds: Option<u64>,
     /// Why replicas are missing after the failover.
     pub reason: String,
 }

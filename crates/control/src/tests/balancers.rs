@@ -218,3 +218,27 @@ fn local_address_stays_with_its_terminating_pod() {
     fixture.converge();
     assert_ne!(assignment(&mut fixture, "web").unwrap().1, node);
 }
+
+#[test]
+fn address_is_published_by_its_first_holder_and_stays_while_it_moves() {
+    let mut fixture = Fixture::new(&["a", "b"]);
+    create_pool(&mut fixture);
+    create_service(&mut fixture, "web", json!({}));
+
+    let state = |fixture: &mut Fixture| {
+        fixture.settle();
+        let service = fixture.get("Service", "web").unwrap();
+        let published = balancer::published_address(&service).map(|address| address.octets()[3]);
+        (published, crate::conditions::is_true(&service, crate::service::READY))
+    };
+    assert_eq!(assignment(&mut fixture, "web"), Some((100, "a".into())));
+    assert_eq!(state(&mut fixture), (None, false));
+
+    fixture.change("Service", "web", |service| balancer::publish(service, [192, 0, 2, 100].into()));
+    assert_eq!(state(&mut fixture), (Some(100), true));
+
+    let now = fixture.now().wall;
+    fixture.change("Node", "a", |node| *node = health::with_health(node, Health::Dead, now));
+    assert_eq!(state(&mut fixture), (Some(100), true));
+    assert_eq!(assignment(&mut fixture, "web"), Some((100, "b".into())));
+}

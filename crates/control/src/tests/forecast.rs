@@ -262,3 +262,26 @@ fn replacement_without_its_config_map_is_an_outage() {
     assert_eq!(forecast.risks, ["outage"]);
     assert!(forecast.workloads[0].reason.ends_with("ConfigMap settings does not exist"));
 }
+
+#[test]
+fn forecast_says_how_long_clients_wait() {
+    let service = |name: &str, hold: &str| {
+        let selector = &deployment("web", 1)["spec"]["selector"]["matchLabels"];
+        json!({"metadata": {"name": name, "annotations": {api::hold::ANNOTATION: hold}}, "spec": {"selector": selector}})
+    };
+    let mut of_stack = deployment("db", 1);
+    of_stack["metadata"]["annotations"] =
+        json!({api::hold::ANNOTATION: "1m", api::stacks::STABLE_ADDRESS: "true"});
+
+    let fixture = on_first_node(&[
+        ("Deployment", of_stack),
+        ("Deployment", deployment("plain", 1)),
+        ("Deployment", deployment("web", 1)),
+        ("Service", service("long", "30s")),
+        ("Service", service("short", "20s")),
+    ]);
+
+    let forecast = forecaster(&fixture).predict(partial_forecast("a", true));
+    let holds: Vec<_> = forecast.workloads.iter().map(|workload| workload.hold_seconds).collect();
+    assert_eq!(holds, [Some(60), None, Some(20)]);
+}

@@ -184,7 +184,7 @@ impl Exchange<'_> {
             return Ok((pool, filters));
         }
 
-        Ok((found.group.ready_pool(backend).ok_or(StatusCode::SERVICE_UNAVAILABLE)?, filters))
+        Ok((found.group.open_pool(backend).ok_or(StatusCode::SERVICE_UNAVAILABLE)?, filters))
     }
 
     pub fn rewrite_headers(&mut self, settings: &Settings) {
@@ -204,22 +204,23 @@ impl Exchange<'_> {
         Some((backend_request(head, std::mem::take(&mut self.body), protocol)?, upgrade))
     }
 
-    /// Sends the request as it is, once. The pool must have an endpoint.
+    /// Sends the request as it is, once.
     pub async fn send(
         &mut self,
         pool: &Pool,
         settings: &Settings,
         entry: &mut Entry,
     ) -> Result<Response<Source>, StatusCode> {
-        let (request, upgrade) = self.take_request(pool.endpoints[0].protocol).ok_or(BAD_REQUEST)?;
+        let (request, upgrade) = self.take_request(pool.protocol).ok_or(BAD_REQUEST)?;
         let client = self.client;
+        let address = self.origin.address;
 
         let mut deadline = settings.total_timeout.map(|limit| Box::pin(tokio::time::sleep(limit)));
         let (mut response, _lease) = match &mut deadline {
-            None => pool.forward(request, settings, self.dialer, &mut entry.endpoint).await?,
+            None => pool.forward(request, address, settings, self.dialer, &mut entry.endpoint).await?,
             // Boxed, so that other requests do not carry a second copy of its state.
             Some(deadline) => tokio::select! {
-                outcome = Box::pin(pool.forward(request, settings, self.dialer, &mut entry.endpoint)) => outcome?,
+                outcome = Box::pin(pool.forward(request, address, settings, self.dialer, &mut entry.endpoint)) => outcome?,
                 () = deadline => return Err(StatusCode::GATEWAY_TIMEOUT),
             },
         };

@@ -20,7 +20,7 @@ pub async fn start(routes: Routes, port: Port) -> TestProxy {
             "down" => vec![("127.0.0.1".into(), 1)],
             _ => vec![start_named_backend(name.clone()).await],
         };
-        all_endpoints.push(Endpoints { protocol, ready, lost: Vec::new(), reach });
+        all_endpoints.push(Endpoints { protocol, ready, reach, ..Endpoints::default() });
     }
 
     let test_proxy = TestProxy::listen(routes, port);

@@ -70,13 +70,17 @@ impl Surroundings<'_> {
             Allocation::Pending => unassigned(&format!("Service {name} has no address yet")),
             Allocation::Failed(message) if is_specific => Err(Reason::AddressNotUsable.because(message)),
             Allocation::Failed(message) => unassigned(message),
-            // The address stays in the status while it moves away from a failed node, because DNS records follow it.
-            Allocation::Held { address, holder } if self.is_listening_or_replaceable(holder) => {
-                Ok(address.to_string())
+            Allocation::Held { address, holder, .. } if !self.is_listening_or_replaceable(holder) => {
+                Err(Reason::Pending.because(format!(
+                    "{address} is held by node {holder}, whose proxy is not listening: see the Gateway's events"
+                )))
             }
-            Allocation::Held { address, holder } => Err(Reason::Pending.because(format!(
-                "{address} is held by node {holder}, whose proxy is not listening: see the Gateway's events"
-            ))),
+            Allocation::Held { is_pending: true, .. } if is_specific => return None,
+            Allocation::Held { address, holder, is_pending: true } => {
+                Err(Reason::Pending.because(format!("node {holder} does not serve {address} yet")))
+            }
+            // The address stays in the status while it moves away from a failed node, because DNS records follow it.
+            Allocation::Held { address, .. } => Ok(address.to_string()),
         })
     }
 }

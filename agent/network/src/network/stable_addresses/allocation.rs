@@ -17,7 +17,7 @@ use api::prefix::Ipv4Net;
 use api::stacks::{STABLE_ADDRESS, TASKS_PREFIX};
 use api::typed::{self, DaemonSet, Deployment, Job, Workload};
 use control::features;
-use raft_store::{NodeId, Transaction, View};
+use raft_store::{NodeId, Transaction, Version, View};
 use serde_json::json;
 
 use super::{Assignment, Assignments, Owner, PREFIX, key, stored};
@@ -44,6 +44,7 @@ fn requests_of(workload: &Object) -> Option<Vec<Request>> {
     let owner = Owner::of(workload)?;
     let pod = Object(Workload::of(workload).spec().template().json().clone());
     let endpoints = Sandbox::of(&pod).ok()?.endpoints(&pod, DEFAULT);
+    let hold_ms = api::hold::limit(workload).map(|limit| limit.as_millis() as u64);
 
     let mut requests = Vec::new();
     // A fixed address is stable already.
@@ -51,7 +52,7 @@ fn requests_of(workload: &Object) -> Option<Vec<Request>> {
         let aliases = endpoint.aliases.iter().filter(|name| network::is_name(name));
         let names = aliases.filter(|name| !name.starts_with(TASKS_PREFIX)).map(|name| name.to_lowercase());
 
-        let assignment = Assignment { owner: owner.clone(), names: names.collect() };
+        let assignment = Assignment { owner: owner.clone(), names: names.collect(), hold_ms };
         requests.push(Request { network: endpoint.network, assignment });
     }
 
@@ -96,6 +97,7 @@ pub(super) struct Allocator {
     workloads: [ObjectCache<Vec<Request>>; 3],
     networks: ObjectCache<Network>,
     key_changes: PrefixChanges,
+    version: Version,
 }
 
 impl Allocator {
@@ -104,12 +106,14 @@ impl Allocator {
             workloads: WORKLOAD_KINDS.map(|kind| ObjectCache::of(kind, requests_of)),
             networks: ObjectCache::of(typed::Network::KIND, Network::of),
             key_changes: PrefixChanges::watching(WATCHED_PREFIXES),
+            version: Version(0),
         }
     }
 
     /// Advances to this view. Returns whether anything has changed that the allocation depends on.
     pub fn follow(&mut self, view: &View) -> bool {
         let mut has_changed = self.key_changes.poll_changed(view);
+        has_changed |= std::mem::replace(&mut self.version, view.version()) != view.version();
         self.networks.advance_to(view, |_, _, _| has_changed = true);
         for workloads in &mut self.workloads {
             workloads.advance_to(view, |_, _, _| has_changed = true);
@@ -121,7 +125,13 @@ impl Allocator {
     /// The transaction that corrects the store, unless it is correct.
     pub fn plan(&self, view: &View) -> Option<Transaction> {
         let current = stored(view);
-        let desired = self.assign(view, &current);
+        let mut desired = self.assign(view, &current);
+
+        if view.version() < features::HELD_REQUESTS {
+            for assignment in desired.values_mut() {
+                assignment.hold_ms = None;
+            }
+        }
 
         let addresses: BTreeSet<Ipv4Addr> = current.keys().chain(desired.keys()).copied().collect();
         let is_changed = |address: &Ipv4Addr| current.get(address) != desired.get(address);

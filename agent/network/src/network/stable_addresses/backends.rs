@@ -2,18 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use agent_cluster::store::PrefixChanges;
 use agent_cluster::store::object_cache::ObjectCache;
 use api::Object;
 use api::containers::sandbox;
 use api::fitness::Cause;
+use api::stacks::{SERVICE, STACK};
 use api::typed::{ConditionStatus, Node, Pod};
 use netfabric::StableAddresses;
 use raft_store::View;
 
-use super::{Assignments, Owner, PREFIX, in_effect};
+use super::{Assignment, Assignments, Owner, PREFIX, in_effect};
 use crate::network::fixed;
+use crate::network::holds::{Request, Supply};
 use crate::network::networks::Networks;
 use crate::network::services::Excluded;
 
@@ -99,12 +102,52 @@ impl Backends {
         has_changed
     }
 
-    pub fn desired(&self, networks: &Networks, excluded: &Excluded) -> StableAddresses {
+    /// The addresses whose clients wait for a replacement, each with the state of its pods.
+    pub fn hold_requests(&self, excluded: &Excluded) -> BTreeMap<Ipv4Addr, (Request, Supply)> {
+        let mut requests = BTreeMap::new();
+        let mut pods_by_owner = None;
+
+        for (address, Assignment { owner, hold_ms, .. }) in &self.assignments {
+            let Some(hold_ms) = hold_ms else { continue };
+
+            let pods = pods_by_owner.get_or_insert_with(|| self.pods_by_owner(excluded)).get(owner);
+            let supply = match pods.into_iter().flatten().map(|pod| pod.state).min() {
+                Some(State::Ready) => Supply::Ready,
+                Some(State::Terminating) => Supply::Terminating,
+                Some(State::Unready) | None => Supply::Nothing,
+            };
+
+            let labels = [(STACK, &owner.stack), (SERVICE, &owner.service)];
+            let request = Request {
+                limit: Duration::from_millis(*hold_ms),
+                namespace: owner.namespace.clone(),
+                selector: labels.map(|(key, value)| (key.into(), value.clone())).into(),
+            };
+            requests.insert(*address, (request, supply));
+        }
+
+        requests
+    }
+
+    /// The addresses of all pods of the service that has a stable address.
+    pub fn pod_addresses(&self, address: Ipv4Addr) -> impl Iterator<Item = Ipv4Addr> {
+        let owner = self.assignments.get(&address).map(|assignment| &assignment.owner);
+        let pods = self.pods.values().filter(move |pod| Some(&pod.owner) == owner);
+
+        pods.flat_map(|pod| pod.addresses.iter().copied())
+    }
+
+    fn pods_by_owner(&self, excluded: &Excluded) -> BTreeMap<&Owner, Vec<&Backend>> {
         let mut pods_by_owner: BTreeMap<&Owner, Vec<&Backend>> = BTreeMap::new();
         for pod in self.pods.values().filter(|pod| !excluded.dead.contains(&pod.node)) {
             pods_by_owner.entry(&pod.owner).or_default().push(pod);
         }
 
+        pods_by_owner
+    }
+
+    pub fn desired(&self, networks: &Networks, excluded: &Excluded) -> StableAddresses {
+        let pods_by_owner = self.pods_by_owner(excluded);
         let avoided_nodes: BTreeSet<&String> =
             excluded.suspected.iter().chain(self.unfit_nodes.values()).collect();
         let mut stable_addresses = StableAddresses::new();

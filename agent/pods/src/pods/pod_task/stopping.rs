@@ -204,12 +204,8 @@ impl StopTask {
         let _ = self.resume().await;
 
         let stop = async {
-            tokio::select! {
-                biased;
-                () = self.grace_expired() => {}
-                () = self.prepare() => {}
-            }
-            self.signal_until_exit().await;
+            let (postponement, ()) = tokio::join!(self.drain(), self.prepare());
+            self.signal_until_exit(postponement).await;
         };
 
         let mut terms = self.terms.clone();
@@ -247,33 +243,46 @@ impl StopTask {
         }
     }
 
-    /// Everything that precedes the stop signal.
+    /// Waits until the pod gets no new connections. Returns by how much that postpones the kill: slow nodes may use only
+    /// half of the grace period.
+    async fn drain(&self) -> Duration {
+        let Some(pod) = self.pod.as_ref().filter(|pod| plan::is_terminal(pod)) else { return Duration::ZERO };
+        let terms = self.terms();
+        let start = clock::monotonic();
+
+        let wait_until_drained =
+            || draining::wait_until_drained(&self.host.cluster, &self.host.fabric, pod, terms.grace());
+        // A user who shortens the grace period does not want to wait.
+        let shortened_grace_expired = async {
+            self.wait_for_terms(|new_terms| new_terms.deadline_ms < terms.deadline_ms).await;
+            self.grace_expired().await;
+        };
+
+        tokio::select! {
+            _ = self.drained.get_or_init(wait_until_drained) => start.elapsed().saturating_sub(terms.grace() / 2),
+            () = shortened_grace_expired => Duration::ZERO,
+        }
+    }
+
+    /// Runs the hook, and waits for the container's turn, at most until the grace period ends.
     async fn prepare(&self) {
         let Some(pod) = &self.pod else { return };
 
-        let drain = async {
-            if plan::is_terminal(pod) {
-                let wait_until_drained = || {
-                    draining::wait_until_drained(
-                        &self.host.cluster,
-                        &self.host.fabric,
-                        pod,
-                        self.terms().grace(),
-                    )
-                };
-                self.drained.get_or_init(wait_until_drained).await;
-            }
-        };
         let hook = async {
             if let Some(hook) = &self.hook {
                 hook.run(&self.host, pod).await;
             }
         };
+        let turn = self.wait_for_terms(|terms| terms.turn == Turn::Now);
 
-        tokio::join!(drain, hook, self.wait_for_terms(|terms| terms.turn == Turn::Now));
+        tokio::select! {
+            biased;
+            () = self.grace_expired() => {}
+            _ = async { tokio::join!(hook, turn) } => {}
+        }
     }
 
-    async fn signal_until_exit(&self) {
+    async fn signal_until_exit(&self, postponement: Duration) {
         let mut failures = 0;
         loop {
             let terms = self.terms();
@@ -281,7 +290,7 @@ impl StopTask {
                 new_terms.deadline_ms < terms.deadline_ms || new_terms.signal != terms.signal
             };
             let result = tokio::select! {
-                result = self.signal(terms) => result,
+                result = self.signal(terms, postponement) => result,
                 () = self.wait_for_terms(needs_new_signal) => continue,
             };
             let Err(error) = result else { return };
@@ -300,10 +309,11 @@ impl StopTask {
         }
     }
 
-    async fn signal(&self, terms: StopTerms) -> Result<(), ActionError> {
+    async fn signal(&self, terms: StopTerms, postponement: Duration) -> Result<(), ActionError> {
         self.resume().await?;
 
-        let grace = terms.until_kill(clock::millis());
+        let now_ms = clock::millis().saturating_sub(postponement.as_millis() as u64);
+        let grace = terms.until_kill(now_ms).min(terms.grace());
         let names = std::slice::from_ref(&self.name);
         self.host.runtime.stop_containers(&self.uid, names, terms.signal, grace).await.map_err(failed)
     }

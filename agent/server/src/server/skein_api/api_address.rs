@@ -31,6 +31,7 @@ pub fn status(view: &View) -> ApiAddress {
     let service = view.get(service_key().as_bytes()).and_then(shared_object);
     let assignment = service
         .as_deref()
+        .filter(|service| balancer::pending_address(service).is_none())
         .and_then(balancer::assigned_address)
         .filter(|(assignment, _)| Some(*assignment) == address);
     ApiAddress { address, holder: assignment.map(|(_, holder)| holder.into()), names }

@@ -3,6 +3,7 @@
 //! Each step takes the keys that it honours out of the project, and whatever remains is named in a warning. A service
 //! becomes Docker's create request first, so its pod means the same as a container of `skein run`.
 
+pub mod availability;
 mod build;
 pub mod directories;
 mod file_versions;
@@ -25,6 +26,7 @@ mod tests;
 mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use api::Object;
 use api::containers::sandbox::Sandbox;
@@ -34,6 +36,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 pub use api::stacks::{SERVICE, STACK};
+use availability::Availability;
 pub use build::{Build, build_order};
 pub use file_versions::Versions;
 pub use files::Source;
@@ -62,6 +65,7 @@ pub struct Context<'a> {
     pub reserves_devices: bool,
     /// Time zone files and loopback ports, which every node has, pin no service.
     pub replicates_mounts: bool,
+    pub availability: Availability,
 }
 
 #[derive(Debug, Default)]
@@ -90,6 +94,8 @@ pub struct Service {
     pub workload: Object,
     /// The Service that publishes its ports on all nodes.
     pub published: Option<Object>,
+    /// How long its clients wait for a replacement.
+    pub hold: Option<Duration>,
     ties: Vec<Tie>,
     /// It requires one node for a reason of its own, and not only because it shares a volume.
     names_its_node: bool,
@@ -268,6 +274,7 @@ pub fn translate(mut project: Value, context: &Context<'_>) -> Result<Stack, Str
     stack.services = sort_by_dependencies(services)?;
     stack.replicated_claims = resources.replicated_claims;
     stack.warnings = project.finish();
+    context.availability.apply(&mut stack)?;
 
     Ok(stack)
 }
@@ -312,6 +319,7 @@ impl Draft<'_> {
             dependencies,
             workload,
             published,
+            hold: None,
             ties: self.ties,
             names_its_node,
             temporary_paths: self.temporary_paths,

@@ -11,6 +11,8 @@ use serde::Serialize;
 pub const VERSION: u32 = 1;
 /// A leader change or pod move later than this is not attributed to a fault.
 const ATTRIBUTION_MS: u64 = 60_000;
+/// A success that takes this long has waited. A client repeats an unanswered SYN after a second.
+const WAIT_MS: u64 = 1_000;
 
 #[derive(Debug, Clone, Serialize)]
 pub struct Report {
@@ -88,6 +90,8 @@ pub struct ProbeResult {
     pub name: String,
     pub requests: usize,
     pub failed: usize,
+    /// The successes that took a second or more.
+    pub waited: usize,
     pub slowest_ms: u64,
     pub total_outage_ms: u64,
     pub longest_outage_ms: u64,
@@ -179,6 +183,7 @@ impl ProbeResult {
             name: name.to_owned(),
             requests: samples.len(),
             failed: samples.len() - successes().count(),
+            waited: successes().filter(|sample| sample.took_ms >= WAIT_MS).count(),
             slowest_ms: successes().map(|sample| sample.took_ms).max().unwrap_or(0),
             total_outage_ms: lengths().sum(),
             longest_outage_ms: lengths().max().unwrap_or(0),
@@ -270,6 +275,15 @@ mod tests {
         let samples = [(0, true), (300, true), (100, false), (200, false), (400, false)];
         let result = ProbeResult::of("web", &samples.map(|(at, ok)| sample(at, ok)), 900);
         assert_eq!((result.failed, result.total_outage_ms, result.longest_outage_ms), (3, 700, 500));
+    }
+
+    #[test]
+    fn slow_success_is_a_wait_and_no_outage() {
+        let slow = |ok| Sample { took_ms: 3_000, ..sample(100, ok) };
+
+        let result = ProbeResult::of("web", &[sample(0, true), slow(true)], 5_000);
+        assert_eq!((result.waited, result.slowest_ms, result.total_outage_ms), (1, 3_000, 0));
+        assert_eq!(ProbeResult::of("web", &[slow(false)], 5_000).waited, 0);
     }
 
     #[test]

@@ -18,6 +18,7 @@ interface Workload {
   surviving: number;
   recovered: number;
   replacedAfterSeconds: number | null;
+  holdSeconds?: number;
   reason: string;
 }
 
@@ -74,6 +75,12 @@ function Name({ kind, namespace, name }: { kind: string; namespace: string; name
   );
 }
 
+function describeHold({ surviving, replacedAfterSeconds: seconds, holdSeconds }: Workload): string {
+  if (surviving > 0 || seconds === null || holdSeconds === undefined) return "";
+
+  return seconds < holdSeconds ? `; its clients wait, for up to ${holdSeconds} s` : `; its clients wait only ${holdSeconds} s, and then fail`;
+}
+
 function WorkloadEffect(workload: Workload) {
   const { ready, surviving, recovered, replacedAfterSeconds: seconds, reason } = workload;
   const [risk, text] =
@@ -86,6 +93,7 @@ function WorkloadEffect(workload: Workload) {
     <Effect risk={risk} reason={reason}>
       <Name {...workload} /> {text}
       {recovered > 0 && recovered < ready && ` with ${recovered} of ${ready} replicas`}
+      {describeHold(workload)}
     </Effect>
   );
 }

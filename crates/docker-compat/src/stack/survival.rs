@@ -1,7 +1,8 @@
 //! Says which services of a stack survive the loss of a node, and how to fix the others.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::time::Duration;
 
 use api::Object;
 use api::containers::process::Process;
@@ -222,6 +223,7 @@ pub fn summary(stack: &Stack, cluster: &Cluster) -> Vec<String> {
     let mut affected: BTreeSet<&str> = BTreeSet::new();
     let mut survivors = Vec::new();
     let mut details = Vec::new();
+    let mut held_services: BTreeMap<Duration, Vec<&str>> = BTreeMap::new();
     for service in services {
         let name = service.name.as_str();
         if count_suitable_nodes(service, cluster) == Some(0) {
@@ -245,6 +247,15 @@ pub fn summary(stack: &Stack, cluster: &Cluster) -> Vec<String> {
         }
 
         survivors.extend(task::services(&service.workload));
+        if let Some(limit) = service.hold {
+            held_services.entry(limit).or_default().push(name);
+
+            let paths = service.unheld_paths();
+            if !paths.is_empty() {
+                details.push(format!("Clients that reach {name} {} do not wait for it.", paths.join(" or ")));
+            }
+        }
+
         for path in &service.temporary_paths {
             details.push(format!(
                 "Service {name} loses the data in {path} when it moves: mount a named volume there."
@@ -268,6 +279,14 @@ pub fn summary(stack: &Stack, cluster: &Cluster) -> Vec<String> {
     lines.push(format!("Services that survive the loss of a node{condition}: {survivors}."));
     if cluster.nodes.is_none() && !stack.replicated_claims.is_empty() {
         lines.push("This assumes that two nodes can hold replicated volumes: only a user who may list nodes can check that.".into());
+    }
+
+    for (limit, names) in &held_services {
+        let limit = api::hold::format(*limit);
+        lines.push(format!("New connections wait up to {limit} for a replacement of: {}.", names.join(", ")));
+    }
+    if !held_services.is_empty() {
+        lines.push("Open connections to or through a lost node still break.".into());
     }
 
     lines.extend(details);

@@ -29,6 +29,7 @@ fn context(existing: &[Object]) -> Context<'_> {
         read_shipment: None,
         reserves_devices: false,
         replicates_mounts: false,
+        availability: Default::default(),
     }
 }
 
@@ -415,4 +416,73 @@ fn cdi_device_does_not_pin_its_service() {
         Some(r#"{"cdiDevices":{"a.test/gpu":["0:1"]}}"#)
     );
     assert_eq!(required_node(&stack.services[0].workload), None);
+}
+
+fn available_stack(service: Value, availability: availability::Availability) -> Result<Stack, String> {
+    let mut project = project(service);
+    project["secrets"] = json!({});
+
+    translate(project, &Context { availability, ..context(&[]) })
+}
+
+/// The holds of the only service's name and of its published ports.
+fn holds(stack: &Stack) -> [Option<&str>; 2] {
+    let service = &stack.services[0];
+    [Some(&service.workload), service.published.as_ref()]
+        .map(|object| object?.annotation(api::hold::ANNOTATION))
+}
+
+#[test]
+fn high_availability_holds_clients_and_is_remembered_without_replacing_pods() {
+    use availability::{Availability, Switch};
+
+    let service = json!({"ports": [{"target": 80, "published": "8080"}]});
+    let deploy = |flags: Availability, previous: &Stack| {
+        let settings = flags.or_remembered(&[previous.services[0].workload.clone()]);
+        (settings.volume_bytes(), available_stack(service.clone(), settings).unwrap())
+    };
+    let no_flags = Availability::default();
+
+    let plain = stack(service.clone());
+    assert_eq!(holds(&plain), [None, None]);
+
+    let (_, available) = deploy(Availability { size: Some(Switch::On(1 << 30)), hold: None }, &plain);
+    assert_eq!(template(&available), template(&plain));
+
+    let (bytes, remembered) = deploy(no_flags, &available);
+    assert_eq!((bytes, holds(&remembered)), (Some(1 << 30), [Some("60s"); 2]));
+
+    let (_, unheld) = deploy(Availability { size: None, hold: Some(Switch::Off) }, &remembered);
+    let (bytes, still_unheld) = deploy(no_flags, &unheld);
+    assert_eq!((bytes, holds(&still_unheld)), (Some(1 << 30), [None, None]));
+
+    let (_, switched_off) = deploy(Availability { size: Some(Switch::Off), hold: None }, &remembered);
+    assert_eq!(switched_off.services[0].workload, plain.services[0].workload);
+}
+
+#[test]
+fn label_of_a_service_overrides_the_hold_of_its_stack() {
+    let settings = availability::Availability { size: None, hold: availability::parse_hold("10s").ok() };
+    let labelled =
+        |value| available_stack(json!({"deploy": {"labels": {api::hold::ANNOTATION: value}}}), settings);
+
+    assert_eq!(holds(&labelled("5s").unwrap()), [Some("5s"), None]);
+    assert_eq!(holds(&labelled("off").unwrap()), [None, None]);
+    assert!(labelled("5").unwrap_err().contains("from 1s to 2m"));
+}
+
+#[test]
+fn summary_names_the_clients_that_do_not_wait() {
+    let settings = availability::Availability { size: None, hold: availability::parse_hold("10s").ok() };
+    let ports = json!([{"target": 80, "published": "80", "mode": "host"}, {"target": 53, "protocol": "udp"}]);
+    let stack = available_stack(json!({"ports": ports}), settings).unwrap();
+
+    assert_eq!(
+        survival::summary(&stack, &survival::Cluster::default())[1..],
+        [
+            "New connections wait up to 10s for a replacement of: my_app.",
+            "Open connections to or through a lost node still break.",
+            "Clients that reach my_app on a port of its node or over UDP do not wait for it.",
+        ]
+    );
 }

@@ -93,9 +93,22 @@ fn probes_table(report: &Report) -> String {
     let rows = report.probes.iter().map(|probe| {
         let [total, longest, slowest] =
             [probe.total_outage_ms, probe.longest_outage_ms, probe.slowest_ms].map(span);
-        [escape(&probe.name), probe.requests.to_string(), probe.failed.to_string(), total, longest, slowest]
+        let [requests, failed, waited] =
+            [probe.requests, probe.failed, probe.waited].map(|count| count.to_string());
+        [escape(&probe.name), requests, failed, total, longest, waited, slowest]
     });
-    table(["Probe", "Requests", "Failed", "Total outage", "Longest outage", "Slowest success"], rows)
+    table(
+        [
+            "Probe",
+            "Requests",
+            "Failed",
+            "Total outage",
+            "Longest outage",
+            "Waited 1 s or more",
+            "Slowest success",
+        ],
+        rows,
+    )
 }
 
 fn events_table(report: &Report) -> String {

@@ -59,6 +59,14 @@ pub fn summary(report: &Report) {
         let failed = probe.failed;
         let requests = probe.requests;
         print(&format!("probe {name}: {failed} of {requests} failed, outage {total}, longest {longest}"));
+
+        if probe.waited > 0 {
+            print(&format!(
+                "    {} waited a second or more, the longest {}",
+                probe.waited,
+                span(probe.slowest_ms)
+            ));
+        }
     }
 
     for row in &report.failover {

@@ -159,5 +159,13 @@ fn workload(workload: &WorkloadForecast) -> String {
     };
 
     let separator = if reason.is_empty() { "" } else { ": " };
-    format!("{kind} {namespace}/{name} {effect}{count}{separator}{reason}")
+    format!("{kind} {namespace}/{name} {effect}{count}{}{separator}{reason}", hold(workload))
+}
+
+fn hold(workload: &WorkloadForecast) -> String {
+    match (workload.surviving, workload.replaced_after_seconds, workload.hold_seconds) {
+        (0, Some(delay), Some(limit)) if delay < limit => format!("; its clients wait, for up to {limit} s"),
+        (0, Some(_), Some(limit)) => format!("; its clients wait only {limit} s, and then fail"),
+        _ => String::new(),
+    }
 }

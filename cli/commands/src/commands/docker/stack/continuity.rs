@@ -17,6 +17,7 @@ use crate::output;
 const IDENTITY_VERSION: u32 = 7;
 /// That of 0.5.0.
 const PINNING_VERSION: u32 = 8;
+const HOLD_VERSION: u32 = PINNING_VERSION;
 
 impl DeployedStack<'_> {
     pub async fn keep_identities(self, stack: &mut Stack, existing: &[Object]) -> Result<(), CommandError> {
@@ -27,6 +28,12 @@ impl DeployedStack<'_> {
             stack.warnings.push(
                 "until every node runs skein 0.5.0, a rollback keeps the image that a tag names now, and a renamed service may start before the old one has stopped: run 'skein upgrade'".into(),
             );
+        }
+
+        if version < HOLD_VERSION && stack.services.iter().any(|service| service.hold.is_some()) {
+            stack
+                .warnings
+                .push("no client waits until every node runs skein 0.5.0: run 'skein upgrade'".into());
         }
 
         let is_upgraded = version >= IDENTITY_VERSION;

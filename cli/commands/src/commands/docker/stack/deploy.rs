@@ -14,9 +14,10 @@ use api::Object;
 use api::replication;
 use api::skein_v1::{ClusterStatus, Endpoint};
 use api::typed::{ConfigMap, Network, PersistentVolume, PersistentVolumeClaim, Secret, StorageClass};
-use clap::Args;
+use clap::{ArgGroup, Args};
 use docker_compat::driver::{self, Driver};
 use docker_compat::size;
+use docker_compat::stack::availability::{self, Availability, Switch};
 use docker_compat::stack::{self, Context, Source, Stack, Versions, find};
 use serde_json::{Value, json};
 
@@ -35,6 +36,7 @@ use plan::{Plan, Removals};
 pub use source::ConsoleInput;
 
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("mount_size").multiple(true)))]
 pub struct Deploy {
     #[command(flatten)]
     named: Named,
@@ -53,6 +55,14 @@ pub struct Deploy {
     /// those whose 'image' has changed, or for none [default: as in each 'pull_policy'].
     #[arg(long, value_name = "WHEN", value_enum)]
     resolve_image: Option<Resolve>,
+    /// Let the stack survive the loss of a node: stands for --replicate-volumes SIZE, --replicate-mounts SIZE, --ship-files
+    /// and --hold 60s. Later deploys keep it, until you give 'off'.
+    #[arg(long, value_name = "SIZE", group = "mount_size", value_parser = availability::parse_size)]
+    highly_available: Option<Switch<u64>>,
+    /// Let new connections wait this long for the replacement of a service's last pod, such as 30s. Later deploys keep
+    /// it, until you give 'off'.
+    #[arg(long, value_name = "DURATION", value_parser = availability::parse_hold)]
+    hold: Option<Switch<Duration>>,
     /// Keep a copy of each named local volume on a second node. New volumes get this size, such as 10G.
     #[arg(long, value_name = "SIZE", value_parser = size::volume_bytes)]
     replicate_volumes: Option<u64>,
@@ -83,6 +93,7 @@ struct Inputs<'a> {
     /// Empty if the project has none.
     folder: &'a Path,
     read: &'a dyn Fn(Source<'_>) -> Result<Vec<u8>, String>,
+    /// `None` if the project has no folder.
     read_shipment: Option<stack::shipping::ReadShipment<'a>>,
     variables: &'a Variables,
     may_build: bool,
@@ -109,7 +120,7 @@ impl Deploy {
         let inputs = Inputs {
             folder: &folder,
             read: &|source| variables.read(source),
-            read_shipment: if self.ship_files { Some(&read_shipment) } else { None },
+            read_shipment: Some(&read_shipment),
             variables: &variables,
             may_build: !self.no_build,
             logins: Logins::Local,
@@ -175,9 +186,13 @@ impl Deploy {
         let deployed = self.named.in_cluster(client);
         let node = run::select_node(client, None).await?;
 
+        let flags = Availability { size: self.highly_available, hold: self.hold };
+        let availability = flags.or_remembered(&deployed.list_owned(&WORKLOAD_KINDS).await?);
+        let volume_bytes = availability.volume_bytes();
+
+        let mount_request = self.mounts.request(volume_bytes)?.filter(|_| inputs.console.is_none());
         let directories =
-            Directories::plan(deployed, self.mounts.request(), &mut project, inputs.folder, node.as_deref())
-                .await?;
+            Directories::plan(deployed, mount_request, &mut project, inputs.folder, node.as_deref()).await?;
         if !directories.refusals.is_empty() {
             self.refuse(CommandError::Failed(directories.refusals.join("\n")))?;
         }
@@ -195,10 +210,11 @@ impl Deploy {
                 image: &|name| images.get(name),
                 read: inputs.read,
                 existing: &expected_objects,
-                replicated_size: self.replicate_volumes,
-                read_shipment: inputs.read_shipment,
+                replicated_size: self.replicate_volumes.or(volume_bytes),
+                read_shipment: inputs.read_shipment.filter(|_| self.ship_files || volume_bytes.is_some()),
                 reserves_devices: self.reserve_devices,
-                replicates_mounts: directories.is_active(),
+                replicates_mounts: directories.is_active() || volume_bytes.is_some(),
+                availability,
             };
 
             stack::translate(project.clone(), &context).map_err(CommandError::Failed)

@@ -31,13 +31,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug, Args)]
 pub(super) struct MountOptions {
     /// Copy each writable bind mount in the project's folder, once, into a replicated volume of this size, such as 10G.
-    #[arg(long, value_name = "SIZE", value_parser = size::volume_bytes)]
+    #[arg(long, value_name = "SIZE", group = "mount_size", value_parser = size::volume_bytes)]
     replicate_mounts: Option<u64>,
-    /// With --replicate-mounts, also copy the bind mounts under this absolute path (repeatable).
-    #[arg(long, value_name = "PATH", requires = "replicate_mounts", value_parser = absolute_path)]
+    /// With --replicate-mounts or --highly-available, also copy the bind mounts under this absolute path (repeatable).
+    #[arg(long, value_name = "PATH", requires = "mount_size", value_parser = absolute_path)]
     replicate_path: Vec<PathBuf>,
     /// The StorageClass of those volumes, for tests on machines without DRBD.
-    #[arg(long, hide = true, requires = "replicate_mounts")]
+    #[arg(long, hide = true, requires = "mount_size")]
     mount_class: Option<String>,
 }
 
@@ -49,12 +49,20 @@ fn absolute_path(text: &str) -> Result<PathBuf, String> {
 }
 
 impl MountOptions {
-    pub fn request(&self) -> Option<Request<'_>> {
-        Some(Request {
-            size: replication::rounded_size(self.replicate_mounts?),
+    /// `stack_size` is that of a highly available stack.
+    pub fn request(&self, stack_size: Option<u64>) -> Result<Option<Request<'_>>, CommandError> {
+        let size = self.replicate_mounts.or(stack_size);
+        if size.is_none() && !self.replicate_path.is_empty() {
+            return Err(CommandError::Failed(
+                "--replicate-path needs a size: add --replicate-mounts SIZE".into(),
+            ));
+        }
+
+        Ok(size.map(|size| Request {
+            size: replication::rounded_size(size),
             class: self.mount_class.as_deref().unwrap_or(replication::CLASS),
             paths: &self.replicate_path,
-        })
+        }))
     }
 }
 

@@ -15,6 +15,7 @@ fn stack(services: Value) -> Stack {
         read_shipment: None,
         reserves_devices: false,
         replicates_mounts: false,
+        availability: Default::default(),
     };
     let project =
         json!({"services": services, "volumes": {"data": {}}, "secrets": {"key": {"file": "/key"}}});

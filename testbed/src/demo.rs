@@ -6,6 +6,7 @@ mod cluster;
 mod console;
 mod failure;
 mod manifests;
+mod single;
 mod timeline;
 mod transcript;
 
@@ -100,7 +101,10 @@ fn run_steps(cluster: &Cluster<'_>, images: &Images) -> Result<(), DemoError> {
     let killed_node = failure::kill_leader(cluster, &applications)?;
 
     cluster.transcript.title("The node comes back");
-    failure::restart_node(cluster, &applications, &killed_node)
+    failure::restart_node(cluster, &applications, &killed_node)?;
+
+    cluster.transcript.title("A service with one replica loses its node");
+    single::lose_node(cluster, &killed_node.name)
 }
 
 fn prepare(config: &DemoConfig, transcript: &Transcript) -> Result<(Session, Images), DemoError> {

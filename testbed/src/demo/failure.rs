@@ -24,7 +24,7 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(60);
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(20);
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long requests are sent before the kill and after the replacement.
-const PROBE_MARGIN: Duration = Duration::from_secs(1);
+pub const PROBE_MARGIN: Duration = Duration::from_secs(1);
 const MAX_LATENCY: Duration = Duration::from_millis(1500);
 /// Prints the pid of the agent, which is the only process named skein with the argument "agent".
 const FIND_AGENT_SCRIPT: &str = "for p in /proc/[0-9]*; do read -r c < $p/comm && [ \"$c\" = skein ] && \
@@ -91,7 +91,7 @@ fn wait_for_new_agent(cluster: &Cluster<'_>, old_pid: &str) -> Result<(), DemoEr
     })
 }
 
-fn inject(cluster: &Cluster<'_>, fault: &Fault) -> Result<(), DemoError> {
+pub fn inject(cluster: &Cluster<'_>, fault: &Fault) -> Result<(), DemoError> {
     // The demo names its targets, so nothing is chosen at random.
     cluster.cluster.inject(fault, &mut StdRng::seed_from_u64(0))?;
     Ok(())
@@ -141,7 +141,7 @@ pub fn kill_leader(cluster: &Cluster<'_>, applications: &Applications) -> Result
     );
     report_timeline(cluster, &milestones)?;
 
-    check_requests(cluster, &samples, killed_ms)?;
+    check_requests(cluster, &samples, killed_ms, MAX_LATENCY)?;
     cluster.transcript.step("pods spread over the survivors", || check_spread_over_survivors(&name, &web))?;
     print_pods(cluster, web.iter());
     cluster.transcript.step(&format!("{} was not affected", cluster.flavor.store_name()), || {
@@ -159,27 +159,7 @@ pub fn restart_node(
     killed: &KilledNode,
 ) -> Result<(), DemoError> {
     let name = killed.name.as_str();
-    cluster.transcript.step(&format!("{name} is powered on, its agent started"), || {
-        inject(cluster, &Fault::Start { target: Some(Target::Name(name.to_owned())) })?;
-        Ok((String::new(), ()))
-    })?;
-
-    cluster.transcript.step("it rejoins the cluster", || {
-        cluster.wait(
-            &format!("{name} alive, a voter and Ready, as seen by all nodes"),
-            REJOIN_TIMEOUT,
-            || {
-                for from in cluster.node_names() {
-                    if let Err(observation) = check_membership(cluster, &from, name)? {
-                        return Ok(Err(format!("{from}: {observation}")));
-                    }
-                }
-                Ok(Ok(()))
-            },
-        )?;
-
-        Ok(("alive, voter, node Ready".to_owned(), ()))
-    })?;
+    power_on(cluster, name)?;
 
     cluster.transcript.step("it runs none of the replaced pods", || {
         let expected_count = cluster.pods(name, "web")?.iter().filter(|pod| pod.node == name).count();
@@ -207,6 +187,31 @@ pub fn restart_node(
         let expected =
             || DemoError::Expected { expected: "the same pod of the store".into(), found: "another".into() };
         if is_same_pod { Ok((format!("{} pods responded", responders.len()), ())) } else { Err(expected()) }
+    })
+}
+
+/// Boots a node, and waits until it has rejoined.
+pub fn power_on(cluster: &Cluster<'_>, name: &str) -> Result<(), DemoError> {
+    cluster.transcript.step(&format!("{name} is powered on, its agent started"), || {
+        inject(cluster, &Fault::Start { target: Some(Target::Name(name.to_owned())) })?;
+        Ok((String::new(), ()))
+    })?;
+
+    cluster.transcript.step("it rejoins the cluster", || {
+        cluster.wait(
+            &format!("{name} alive, a voter and Ready, as seen by all nodes"),
+            REJOIN_TIMEOUT,
+            || {
+                for from in cluster.node_names() {
+                    if let Err(observation) = check_membership(cluster, &from, name)? {
+                        return Ok(Err(format!("{from}: {observation}")));
+                    }
+                }
+                Ok(Ok(()))
+            },
+        )?;
+
+        Ok(("alive, voter, node Ready".to_owned(), ()))
     })
 }
 
@@ -343,13 +348,18 @@ fn report_timeline(cluster: &Cluster<'_>, milestones: &Timeline) -> Result<(), D
     Err(DemoError::Expected { expected, found: "it was not seen".to_owned() })
 }
 
-fn check_requests(cluster: &Cluster<'_>, samples: &[Sample], killed_ms: u64) -> Result<(), DemoError> {
+pub fn check_requests(
+    cluster: &Cluster<'_>,
+    samples: &[Sample],
+    killed_ms: u64,
+    max_latency: Duration,
+) -> Result<(), DemoError> {
     cluster.transcript.step("requests to the survivors meanwhile", || {
         let ProbeResult { requests, failed, slowest_ms, .. } =
             ProbeResult::of("web", samples, cluster.now_ms());
         let longest = span(slowest_ms);
 
-        let limit_ms = cluster.cluster.scaled(MAX_LATENCY).as_millis() as u64;
+        let limit_ms = cluster.cluster.scaled(max_latency).as_millis() as u64;
         if failed == 0 && slowest_ms <= limit_ms && requests > 0 {
             return Ok((format!("{requests} sent, none failed, longest wait {longest}"), ()));
         }

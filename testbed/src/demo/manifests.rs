@@ -3,6 +3,8 @@
 use crate::images::Flavor;
 
 pub const NODE_PORT: u16 = 30080;
+pub const SINGLE_NODE_PORT: u16 = 30081;
+pub const HOLD_SECONDS: u64 = 30;
 pub const WEB_REPLICAS: usize = 3;
 /// The host that the store keeps its data on.
 pub const STORE_HOST: &str = "host2";
@@ -37,6 +39,46 @@ spec:
   type: NodePort
   selector: {{ app: web }}
   ports: [{{ port: 80, targetPort: 80, nodePort: {NODE_PORT} }}]
+"
+    )
+}
+
+/// One replica, on `node` while that is up.
+pub fn single(flavor: Flavor, node: &str) -> String {
+    let image = flavor.web_image();
+    let container = flavor.web_process();
+
+    format!(
+        "\
+apiVersion: apps/v1
+kind: Deployment
+metadata: {{ name: single, labels: {{ app: single }} }}
+spec:
+  replicas: 1
+  selector: {{ matchLabels: {{ app: single }} }}
+  template:
+    metadata: {{ labels: {{ app: single }} }}
+    spec:
+      affinity:
+        nodeAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - weight: 100
+            preference:
+              matchExpressions: [{{ key: kubernetes.io/hostname, operator: In, values: [{node}] }}]
+      terminationGracePeriodSeconds: 5
+      containers:
+      - name: {container}
+        image: {image}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: single
+  annotations: {{ skein.dev/hold: {HOLD_SECONDS}s }}
+spec:
+  type: NodePort
+  selector: {{ app: single }}
+  ports: [{{ port: 80, nodePort: {SINGLE_NODE_PORT} }}]
 "
     )
 }

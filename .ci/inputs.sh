@@ -50,6 +50,8 @@ inputs packaging packaging scripts/install.sh scripts/package.sh
 inputs setup scripts/setup.sh scripts/setup ':!scripts/setup/test.sh'
 inputs runtime crates/runtime "${without_tests[@]}"
 inputs pressure 'agent/*/memory.rs' '*/connection_table.rs' testbed/src/cluster/full_memory.rs testbed/vm/pressure.sh
+inputs holds '*/holds.rs' 'agent/network/src/network/holds/*' agent/network/src/network/{departures,draining,held_connections}.rs \
+    netfabric/src/kernel/connections.rs "${without_tests[@]}"
 inputs cgroups 'crates/runtime/src/cgroup*' testbed/src/testbed/cgroups.rs
 inputs netlink 'netfabric/src/kernel*'
 inputs rules 'netfabric/src/table*' 'netfabric/src/firewall*'

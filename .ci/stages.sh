@@ -86,6 +86,8 @@ test_stage deploys 8 setup-programs "shipped cluster-tests peer-versions" \
 test_stage deletions 12 setup-programs "shipped cluster-tests peer-versions" \
     "Deletions keep what is needed, latent faults are listed, and 100 versions fit on small disks" 'test(/^deletions::/)'
 test_stage memory 3 "" "shipped cluster-tests" "Pods and builds that use too much memory are stopped, and the others are not" 'test(/^workloads::memory::/)'
+test_stage clients-wait 6 setup-programs "shipped cluster-tests peer-versions" \
+    "Clients wait through updates, drains and dead nodes, and Traefik keeps its view of the cluster" 'test(/^clients_wait::/)'
 test_stage random-user-checks 4 setup-programs "shipped cluster-tests peer-versions" \
     "The random user's checks fail when they are sabotaged, and its earlier findings stay fixed" 'test(/^random_user::slow::/)'
 # Keep this below the others of its kind.
@@ -206,6 +208,8 @@ for part in 1 2; do
         "backups --backups 10 --system minimal-13"
 done
 replicated_stage vm-replicated-stack 10 "" "replication stacks" "Replicated volumes: a stack" "stack --system debian-12"
+replicated_stage vm-replicated-waiting 15 "" "replication stacks holds" \
+    "A highly available stack: no GET fails through a deploy, drains and power cuts" "waiting --system minimal-13"
 replicated_stage vm-replicated-broker 25 "" "replication stacks" "RabbitMQ with ./data keeps its confirmed messages through a power cut" \
     "broker --system minimal-13"
 replicated_stage vm-replicated-systemd 10 "" "replication packaging" "Replicated volumes: upgrade and shutdown" systemd

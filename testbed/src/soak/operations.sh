@@ -95,8 +95,9 @@ define_gateway_kind() {
 YAML
 }
 
+# ingress_rule HOST [SERVICE]
 ingress_rule() {
-    echo "{host: $1.test, http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: steady, port: {number: 8080}}}}]}}"
+    echo "{host: $1.test, http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: ${2:-steady}, port: {number: 8080}}}}]}}"
 }
 
 repeat_rollout() {
@@ -273,6 +274,34 @@ repeat_abandoned_streams() {
     # The pipe keeps the input open until the client is killed.
     mkfifo "$directory/input"
     abandon running bash -c "exec skein exec -i steady -- sh -c 'echo running; cat' <>$directory/input"
+}
+
+# The requests wait for the replacement, one in the kernel and one in the proxy.
+repeat_hold() {
+    local service_address client
+
+    apply <<YAML
+{apiVersion: apps/v1, kind: Deployment, metadata: {name: $name}, spec: {selector: {matchLabels: {app: $name}}, strategy: {type: Recreate},
+  template: {metadata: {labels: {app: $name}}, spec: {$pod, containers: [{$server}]}}}}
+---
+{apiVersion: v1, kind: Service, metadata: {name: $name, annotations: {skein.dev/hold: 60s}}, spec: {selector: {app: $name}, ports: [{port: 8080}]}}
+---
+{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: $name}, spec: {rules: [$(ingress_rule "$name" "$name")]}}
+YAML
+    service_address=$(skein get service "$name" --output 'jsonpath={.spec.clusterIP}')
+    eventually prints hello fetch --header "host: $name.test" "http://$address/"
+
+    skein patch deployment "$name" --patch '{"spec": {"template": {"spec": {"schedulingGates": [{"name": "wait"}]}}}}'
+    eventually prints "$service_address" nft list set inet skein held_ports
+
+    prints hello fetch --max-time 60 "http://$service_address:8080/" &
+    client=$!
+    prints hello fetch --max-time 60 --header "host: $name.test" "http://$address/" &
+
+    skein rollout undo "deployment/$name"
+    wait $client
+    wait $!
+    skein delete "ingress/$name" "service/$name" "deployment/$name"
 }
 
 repeat_ingress() {

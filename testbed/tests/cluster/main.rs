@@ -6,6 +6,7 @@
 
 mod api;
 mod cli;
+mod clients_wait;
 mod deletions;
 mod deploys;
 mod docker;

@@ -36,7 +36,7 @@ pub fn copy_program(world: &World, path: &str, index: usize) {
 }
 
 /// Loads `postgres-python:15`, which is large and slow to copy to the other nodes.
-fn load_python(world: &World, index: usize) {
+pub fn load_python(world: &World, index: usize) {
     let archive = images::postgres_with_python(&images::cache()).unwrap();
     std::fs::copy(archive, world.host(index).srv_path().join("python.tar")).unwrap();
     let load = world.host(index).command(["skein", "load", "/srv/python.tar"]);

@@ -36,6 +36,7 @@ import stack
 import systemd
 import upgrade
 import verification
+import waiting
 from machines import CACHE, CHECKOUT, SERVICE, CheckError, Machines, UnavailableError, until
 from replicas import delete_workloads
 
@@ -55,6 +56,7 @@ SECTIONS = [
     "speed",
     "commands",
     "stack",
+    "waiting",
     "broker",
     "maintenance",
     "restores",
@@ -166,6 +168,7 @@ def run_sections(machines: Machines, arguments: argparse.Namespace) -> None:
         "speed": speed.run,
         "commands": commands.run,
         "stack": stack.run,
+        "waiting": waiting.run,
         "broker": broker.run,
         "maintenance": maintenance.run,
         "restores": restores.run,

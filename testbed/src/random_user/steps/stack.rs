@@ -79,9 +79,13 @@ impl User {
     }
 
     fn deploy(&mut self) {
+        self.deploy_with("");
+    }
+
+    fn deploy_with(&mut self, flags: &str) {
         self.build_missing_images();
         self.write_compose_file();
-        self.change(self.deploy_line());
+        self.change(self.deploy_line() + flags);
 
         self.follow_file();
         self.script.push(Action::Reached(self.model.stack_expectations()));
@@ -124,7 +128,10 @@ pub fn deploy(user: &mut User) -> Option<()> {
     }
 
     user.model.services.insert(name, service);
-    user.deploy();
+
+    // Later deploys remember the setting.
+    let flags = user.choose(["", "", " --hold 20s", " --hold off"])?;
+    user.deploy_with(flags);
     Some(())
 }
 

@@ -208,9 +208,8 @@ fn other_replica_continues_after_a_kill(world: &World) {
 
     world.testbed.host(&victim).unwrap().kill(KillMode::Silent).unwrap();
 
-    // The other replica's connection to the API may have led to that node too. Go's client gives it up after 45 seconds,
-    // and then waits 15 for the lease.
-    let new_leader = testbed::clock::poll(Duration::from_secs(120), Duration::from_secs(1), || {
+    // The other replica reaches the API on its own node, and waits 15 seconds for the lease.
+    let new_leader = testbed::clock::poll(Duration::from_secs(60), Duration::from_secs(1), || {
         Some(leader()).filter(|name| *name != old_leader)
     });
     assert!(new_leader.is_some(), "the other replica did not take the lease");

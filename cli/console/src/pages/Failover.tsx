@@ -78,7 +78,9 @@ function Name({ kind, namespace, name }: { kind: string; namespace: string; name
 function describeHold({ surviving, replacedAfterSeconds: seconds, holdSeconds }: Workload): string {
   if (surviving > 0 || seconds === null || holdSeconds === undefined) return "";
 
-  return seconds < holdSeconds ? `; its clients wait, for up to ${holdSeconds} s` : `; its clients wait only ${holdSeconds} s, and then fail`;
+  return seconds < holdSeconds
+    ? `; its clients wait, for up to ${holdSeconds} s`
+    : `; its clients wait only ${holdSeconds} s, and then fail`;
 }
 
 function WorkloadEffect(workload: Workload) {

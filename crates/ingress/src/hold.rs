@@ -7,6 +7,8 @@ pub mod admission;
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use hyper::body::Incoming;
@@ -74,6 +76,8 @@ pub(crate) struct Waitlist {
     /// The number of tickets is its reference count, less one.
     places: Arc<()>,
     next_release: Mutex<Instant>,
+    /// How many hosts of the current routes lead here. Requests keep earlier routes alive.
+    host_count: AtomicUsize,
 }
 
 impl Waitlist {
@@ -82,6 +86,18 @@ impl Waitlist {
             state: watch::Sender::new(state),
             places: Arc::default(),
             next_release: clock::now().into(),
+            host_count: AtomicUsize::new(0),
+        }
+    }
+
+    pub fn add_host(&self) {
+        self.host_count.fetch_add(1, Relaxed);
+    }
+
+    /// After the last one, no news of a replacement would come, so the wait ends.
+    pub fn remove_host(&self) {
+        if self.host_count.fetch_sub(1, Relaxed) == 1 {
+            self.state.send_modify(|state| state.phase = Phase::Idle);
         }
     }
 

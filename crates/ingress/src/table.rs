@@ -35,6 +35,10 @@ impl Group {
     pub fn open_pool(&self, backend: BackendId) -> Option<&Pool> {
         self.pools.get(backend.0).filter(|pool| !pool.endpoints.is_empty() || pool.waitlist.is_some())
     }
+
+    fn waitlists(&self) -> impl Iterator<Item = &Waitlist> {
+        self.pools.iter().filter_map(|pool| pool.waitlist.as_deref())
+    }
 }
 
 /// Requests with equal keys can use the same endpoints.
@@ -63,16 +67,27 @@ impl Table {
         let added: Vec<Arc<Group>> =
             added.into_iter().map(|(routes, backends)| self.build_group(routes, backends).into()).collect();
 
+        let mut old_groups = Vec::new();
         for host in removed.iter().flat_map(|routes| routes.hosts()) {
-            let was_present = self.groups.remove(host).is_some();
-            self.deep_wildcards -= usize::from(was_present && HostKeys::is_deep_wildcard(host));
+            let old_group = self.groups.remove(host);
+            self.deep_wildcards -= usize::from(old_group.is_some() && HostKeys::is_deep_wildcard(host));
+            old_groups.extend(old_group);
         }
 
         for group in added {
             for host in group.routes.hosts() {
-                let is_new = self.groups.insert(host.clone(), group.clone()).is_none();
-                self.deep_wildcards += usize::from(is_new && HostKeys::is_deep_wildcard(host));
+                let old_group = self.groups.insert(host.clone(), group.clone());
+                self.deep_wildcards += usize::from(old_group.is_none() && HostKeys::is_deep_wildcard(host));
+                old_groups.extend(old_group);
+
+                for waitlist in group.waitlists() {
+                    waitlist.add_host();
+                }
             }
+        }
+
+        for waitlist in old_groups.iter().flat_map(|group| group.waitlists()) {
+            waitlist.remove_host();
         }
     }
 

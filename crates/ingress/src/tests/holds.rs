@@ -76,6 +76,23 @@ async fn wait_ends_with_its_limit_or_with_the_prospect() {
 }
 
 #[tokio::test]
+async fn wait_ends_with_its_annotation_or_its_route() {
+    let test_proxy = TestProxy::start(&[], "/").await;
+    let routes = test_proxy.routes.clone();
+    let without_hold = vec![(routes.clone(), vec![Endpoints::default()])];
+
+    for added in [without_hold, Vec::new()] {
+        test_proxy.set_phase(waiting(), Vec::new(), Vec::new());
+        let client = test_proxy.send(GET).await;
+        test_proxy.wait_until_waiting(1).await;
+
+        test_proxy.proxy.update(std::slice::from_ref(&routes), added);
+        let answer = tokio::time::timeout(LIMIT / 2, response(client)).await;
+        assert!(answer.unwrap().starts_with("HTTP/1.1 503"));
+    }
+}
+
+#[tokio::test]
 async fn client_that_leaves_frees_its_place() {
     let test_proxy = TestProxy::start(&[], "/").await;
     test_proxy.set_phase(waiting(), Vec::new(), Vec::new());

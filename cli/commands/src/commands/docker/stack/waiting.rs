@@ -196,8 +196,7 @@ impl<'a> Revisions<'a> {
     }
 
     /// Waits for each service, and names all that fail. After a timeout, the others are only checked.
-    async fn wait_until_ready(&self) -> Result<(), CommandError> {
-        let mut timeout = self.timeout;
+    async fn wait_until_ready(&self, mut timeout: Duration) -> Result<(), CommandError> {
         let mut failures = BTreeMap::new();
 
         // A service that was ready may be rolled back during the wait for the next, so a failure causes a second pass.
@@ -226,30 +225,35 @@ impl<'a> Revisions<'a> {
 
     /// Waits until all services are ready with their new revisions, and none has restarted for a while.
     pub async fn wait_until_stable(&self) -> Result<(), CommandError> {
-        let mut unstable_service = String::new();
-        self.wait_until_ready().await?;
+        self.wait_until_ready(self.timeout).await?;
 
-        for _ in 0..=self.timeout.as_secs() / STABLE_PERIOD.as_secs() {
+        // All rounds share one timeout, or a service that keeps crashing would get a new one with each start.
+        let ready_at = clock::monotonic();
+        let remaining_time = || self.timeout.saturating_sub(clock::monotonic().duration_since(ready_at));
+
+        loop {
             let earlier_runs = self.runs().await?;
             tokio::time::sleep(STABLE_PERIOD).await;
             let later_runs = self.runs().await?;
 
-            self.wait_until_ready().await?;
+            self.wait_until_ready(remaining_time()).await?;
 
             let is_unstable = |run: &&Run| {
                 run.containers.is_none() || !earlier_runs.contains(run) || !later_runs.contains(run)
             };
             let Some(run) = later_runs.iter().chain(&earlier_runs).find(is_unstable) else { return Ok(()) };
 
-            unstable_service.clone_from(&run.service);
-            eprintln!("Waiting for {unstable_service} to keep running");
-        }
+            let service = &run.service;
+            if remaining_time().is_zero() {
+                return Err(CommandError::Failed(format!(
+                    "service {service} does not keep running: see 'skein stack ps {}{}'",
+                    self.stack.name,
+                    namespace_flag(self.stack.namespace)
+                )));
+            }
 
-        Err(CommandError::Failed(format!(
-            "service {unstable_service} does not keep running: see 'skein stack ps {}{}'",
-            self.stack.name,
-            namespace_flag(self.stack.namespace)
-        )))
+            eprintln!("Waiting for {service} to keep running");
+        }
     }
 
     /// Those of the pods that should keep running.

@@ -111,11 +111,20 @@ fn every_time_is_seconds_or_a_duration_with_units() {
     for (path, command) in runnable_commands() {
         for flag in command.get_arguments().filter(|flag| takes_a_time(flag)) {
             let name = flag.get_long().unwrap();
-            let bare_number = (!NEEDING_A_UNIT.contains(&name)).then_some("600");
 
-            // All are within every flag's range.
-            for value in ["600s", "10m", "0h10m", "0d10m"].into_iter().chain(bare_number) {
-                if !accepts(flag, value) {
+            // The time is within the flag's range.
+            let minutes = if name == "hold" { 1 } else { 10 };
+            let seconds = minutes * 60;
+            let with_units = [
+                format!("{seconds}s"),
+                format!("{minutes}m"),
+                format!("0h{minutes}m"),
+                format!("0d{minutes}m"),
+            ];
+            let bare_number = (!NEEDING_A_UNIT.contains(&name)).then(|| seconds.to_string());
+
+            for value in with_units.into_iter().chain(bare_number) {
+                if !accepts(flag, &value) {
                     refusals.push(format!("{path} --{name} {value}"));
                 }
             }

@@ -5,7 +5,9 @@ pub mod history;
 pub mod task;
 pub mod template;
 
-use crate::typed::PodTemplateSpec;
+use crate::Object;
+use crate::containers::sandbox::Sandbox;
+use crate::typed::{PodTemplateSpec, Workload};
 
 /// The label with the name of an object's stack.
 pub const STACK: &str = "skein.dev/stack";
@@ -34,6 +36,15 @@ pub const FIELD_MANAGER: &str = "skein-stack";
 
 /// The prefix of the names that resolve to a service's pods instead of its stable address.
 pub const TASKS_PREFIX: &str = "tasks.";
+
+/// Whether a workload's names resolve to stable addresses in all of its networks. A fixed address takes the place of one.
+pub fn has_stable_addresses(workload: &Object) -> bool {
+    let pod = Object(Workload::of(workload).spec().template().json().clone());
+    let networks = Sandbox::of(&pod).ok().and_then(|sandbox| sandbox.networks);
+    let has_fixed_address = networks.iter().flatten().any(|endpoint| endpoint.address.is_some());
+
+    workload.annotation_is_true(STABLE_ADDRESS) && !has_fixed_address
+}
 
 /// The name of a service together with that of its stack, as in Swarm.
 pub fn qualified_name(stack: &str, service: &str) -> String {

@@ -210,6 +210,7 @@ fn check_failover_settings(field: &str, metadata: ObjectMeta<'_>) -> Vec<Cause> 
 fn check_hold(kind: &Kind, object: &Object) -> Option<Cause> {
     let value = object.annotation(hold::ANNOTATION)?;
     let why = match hold::parse(value) {
+        Err(_) if value == "off" => "to end the hold, remove the annotation",
         Err(why) => why,
         Ok(_) if kind == Service::KIND && !hold::selects_pods(object) => {
             "only a Service that selects pods can hold requests: add a selector, or remove the annotation"

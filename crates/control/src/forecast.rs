@@ -12,7 +12,7 @@ use api::annotations::ROLLBACK;
 use api::kinds::Kind;
 use api::network::ClusterNetwork;
 use api::skein_v1::{NodeForecast, PodForecast, WorkloadForecast, risk};
-use api::stacks::STABLE_ADDRESS;
+use api::stacks::has_stable_addresses;
 use api::typed::{DaemonSet, Deployment, EndpointSlice, Node, Pod, ReplicaSet, Service};
 use api::{Object, containers, hold, keys};
 use raft_store::View;
@@ -196,7 +196,7 @@ impl Forecaster {
             self.control.cache.by_uid(object.controller_uid()?).map(|(_, owner)| owner.object())
         });
         let top_owner = owners.take(MAX_OWNER_DEPTH + 1).last();
-        let stack_workload = top_owner.filter(|owner| owner.annotation_is_true(STABLE_ADDRESS));
+        let stack_workload = top_owner.filter(|owner| has_stable_addresses(owner));
 
         of_services.chain(stack_workload.and_then(hold::limit)).min()
     }

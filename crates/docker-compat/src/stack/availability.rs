@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use api::stacks::STABLE_ADDRESS;
+use api::stacks::{STABLE_ADDRESS, has_stable_addresses};
+use api::typed::Workload;
 use api::{Object, hold};
 
 use super::{Service, Stack};
@@ -44,8 +45,10 @@ pub fn parse_size(text: &str) -> Result<Switch<u64>, String> {
     Switch::parse(text, size::volume_bytes)
 }
 
+/// A number without a unit is seconds, as in the other flags.
 pub fn parse_hold(text: &str) -> Result<Switch<Duration>, String> {
-    Switch::parse(text, |text| hold::parse(text).map_err(String::from))
+    let with_unit = if text.parse::<u64>().is_ok() { format!("{text}s") } else { text.into() };
+    Switch::parse(&with_unit, |text| hold::parse(text).map_err(String::from))
 }
 
 /// `None` stands for a setting that was never given.
@@ -61,10 +64,12 @@ impl Availability {
         let values =
             |name: &'static str| workloads.iter().filter_map(move |workload| workload.annotation(name));
 
-        Availability {
-            size: self.size.or_else(|| values(HIGHLY_AVAILABLE).find_map(|text| parse_size(text).ok())),
-            hold: self.hold.or_else(|| values(STACK_HOLD).find_map(|text| parse_hold(text).ok())),
-        }
+        let remembered_size = values(HIGHLY_AVAILABLE).find_map(|text| parse_size(text).ok());
+        let remembered_hold = values(STACK_HOLD).find_map(|text| parse_hold(text).ok());
+        // The flag for high availability stands for a hold, so it overrides an earlier 'off'.
+        let remembered_hold = remembered_hold.filter(|hold| self.size.is_none() || *hold != Switch::Off);
+
+        Availability { size: self.size.or(remembered_size), hold: self.hold.or(remembered_hold) }
     }
 
     /// The size of new volumes, if the stack is highly available.
@@ -88,6 +93,15 @@ impl Availability {
             }
             if let Some(limit) = self.hold {
                 workload.set_annotation(STACK_HOLD, &limit.value().map_or(OFF.into(), hold::format));
+            }
+
+            let template = Workload::of(workload).spec().template();
+            if template.metadata().labels().iter().any(|(key, _)| key == hold::ANNOTATION) {
+                stack.warnings.push(format!(
+                    "service {}: {} has no effect in 'labels': move it to 'deploy.labels'",
+                    service.name,
+                    hold::ANNOTATION
+                ));
             }
 
             let own_limit = workload.label(hold::ANNOTATION).map(parse_hold).transpose();
@@ -121,13 +135,20 @@ impl Service {
         }
     }
 
+    /// Whether it has a pod to wait for, and an address at which clients can do so.
+    pub(super) fn has_held_path(&self) -> bool {
+        let has_pods =
+            self.workload.kind() == "DaemonSet" || Workload::of(&self.workload).spec().replicas() > 0;
+        has_pods && (self.published.is_some() || has_stable_addresses(&self.workload))
+    }
+
     /// The ways to reach it on which no client waits, although it asks for that.
     pub(super) fn unheld_paths(&self) -> Vec<&'static str> {
         let pod = Object(self.workload.0["spec"]["template"].clone());
         let mut published_ports = self.published.iter().flat_map(|service| service.list("/spec/ports"));
 
         let paths = [
-            ("by its name", !self.workload.annotation_is_true(STABLE_ADDRESS)),
+            ("by its name", !has_stable_addresses(&self.workload)),
             ("on a port of its node", crate::ports::host_ports(&pod).next().is_some()),
             ("over UDP", published_ports.any(|port| port["protocol"] == "UDP")),
         ];

@@ -248,7 +248,9 @@ pub fn summary(stack: &Stack, cluster: &Cluster) -> Vec<String> {
 
         survivors.extend(task::services(&service.workload));
         if let Some(limit) = service.hold {
-            held_services.entry(limit).or_default().push(name);
+            if service.has_held_path() {
+                held_services.entry(limit).or_default().push(name);
+            }
 
             let paths = service.unheld_paths();
             if !paths.is_empty() {

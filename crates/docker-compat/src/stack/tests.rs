@@ -456,6 +456,9 @@ fn high_availability_holds_clients_and_is_remembered_without_replacing_pods() {
     let (bytes, still_unheld) = deploy(no_flags, &unheld);
     assert_eq!((bytes, holds(&still_unheld)), (Some(1 << 30), [None, None]));
 
+    let (_, held_again) = deploy(Availability { size: Some(Switch::On(1 << 30)), hold: None }, &unheld);
+    assert_eq!(holds(&held_again), [Some("60s"); 2]);
+
     let (_, switched_off) = deploy(Availability { size: Some(Switch::Off), hold: None }, &remembered);
     assert_eq!(switched_off.services[0].workload, plain.services[0].workload);
 }
@@ -468,7 +471,26 @@ fn label_of_a_service_overrides_the_hold_of_its_stack() {
 
     assert_eq!(holds(&labelled("5s").unwrap()), [Some("5s"), None]);
     assert_eq!(holds(&labelled("off").unwrap()), [None, None]);
-    assert!(labelled("5").unwrap_err().contains("from 1s to 2m"));
+    assert!(labelled("5m").unwrap_err().contains("from 1s to 2m"));
+
+    let misplaced = available_stack(json!({"labels": {api::hold::ANNOTATION: "off"}}), settings).unwrap();
+    assert!(misplaced.warnings.concat().contains("move it to 'deploy.labels'"));
+}
+
+#[test]
+fn summary_promises_no_wait_without_a_stable_address_or_a_pod() {
+    let settings = availability::Availability { size: None, hold: availability::parse_hold("10").ok() };
+    let services = [
+        json!({"networks": {"back": {"ipv4_address": "10.9.0.5"}}}),
+        json!({"deploy": {"endpoint_mode": "dnsrr"}}),
+        json!({"scale": 0}),
+    ];
+
+    for service in services {
+        let stack = available_stack(service, settings).unwrap();
+        let summary = survival::summary(&stack, &survival::Cluster::default()).concat();
+        assert!(!summary.contains("New connections wait"), "{summary}");
+    }
 }
 
 #[test]

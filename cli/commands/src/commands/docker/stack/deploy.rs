@@ -228,6 +228,13 @@ impl Deploy {
             self.refuse(refusal)?;
         }
 
+        // The older flags allow volumes that stay pending until two nodes can hold them.
+        if volume_bytes.is_some()
+            && let Some(refusal) = nodes::copy_refusal(client, &draft, &existing_objects).await?
+        {
+            self.refuse(refusal)?;
+        }
+
         let services: Vec<_> = draft.services.into_iter().chain(draft.joined).collect();
         let provider = Provider {
             stack: deployed,

@@ -276,11 +276,17 @@ fn cluster_restores_from_a_scheduled_backup() {
 
     // The agent of the volume's node dies: restic dies with it, and the next agent runs the hook that it owes.
     start_long_backup(&world, 1, 2);
+    let restic_processes = expect_success(&world, 2, "echo $(grep -lx restic /proc/[0-9]*/comm 2>/dev/null)");
+    assert!(restic_processes.contains("/proc/"), "{restic_processes}");
+
     world.host(2).kill_agent(nix::sys::signal::Signal::SIGKILL).unwrap();
     until_with_restic(&world, 1, "the post-backup command has run", || {
         srv_file(&world, 2, "hooks") == "pre\npost\n"
     });
-    expect_exit(&world, 2, "grep -lx restic /proc/[0-9]*/comm 2>/dev/null | wc -l", 0, "0");
+
+    // The next agent runs a restic of its own, for example to read its version.
+    let survivors = try_sh(&world, 2, &format!("grep -slx restic {}", restic_processes.trim())).1;
+    assert_eq!(survivors.trim(), "");
     until_with_restic(&world, 1, "the backup has ended", || {
         backup_status(&world, 1)["last"]["result"] == "partial"
     });

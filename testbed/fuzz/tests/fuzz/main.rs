@@ -240,6 +240,7 @@ const READERS: &[(&str, &str, Result<&str, &str>)] = &[
     ("crates/images/src/manifest.rs", "parse", Ok("image-manifest")),
     ("crates/runtime/src/logs/line.rs", "parse", Err("lines of this machine's own logs; tested beside it")),
     ("crates/control/src/key.rs", "parse", Err("keys that admission has written")),
+    ("agent/server/src/server/http.rs", "claim_decoded", Err("counts punctuation, and decodes nothing")),
     ("agent/cluster/src/mesh/wire.rs", "decode", Ok("mesh-request")),
     ("crates/portable/src/codec.rs", "decode", Ok("mesh-exec")),
 ];

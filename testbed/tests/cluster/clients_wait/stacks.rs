@@ -38,6 +38,14 @@ fn one_flag_lets_a_stack_survive_its_node() {
     std::fs::write(world.host(0).srv_path().join("shop/compose.yaml"), COMPOSE).unwrap();
 
     expect_exit(world, 0, &deploy_line("--highly-available lots"), 2, "or 'off'");
+
+    // These nodes cannot hold replicated volumes.
+    let with_volume = COMPOSE.replace("./site:/site:ro", "data:/site") + "volumes: {data: }\n";
+    std::fs::write(world.host(0).srv_path().join("shop/volume.yaml"), with_volume).unwrap();
+    let remedy = "can hold a replicated volume";
+    expect_exit(world, 0, &deploy_line("-c volume.yaml --highly-available 1G"), 1, remedy);
+    assert_eq!(sh(world, 0, "skein get pvc,deployments -o name").trim(), "");
+
     let summary = "New connections wait up to 60s for a replacement of: web.";
     expect_exit(world, 0, &deploy_line("--highly-available 1G"), 0, summary);
 

@@ -420,6 +420,9 @@ fn killed_agent_converges_to_the_same_rules() {
     world.until("the table is back", || {
         world.host(1).run(["nft", "list", "table", "inet", "skein"]).unwrap().success()
     });
+    world.until("the preference for the node's own API is renewed", || {
+        world.run(1, &["nft", "list", "set", "inet", "skein", "preferred"]).contains("elements")
+    });
 
     let rebuilt_state = network_state(&world, 1);
     let difference = |lines: &[String], other: &[String]| -> Vec<String> {

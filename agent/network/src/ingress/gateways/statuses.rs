@@ -194,7 +194,7 @@ impl StatusQueue {
     }
 
     /// Takes statuses until a transaction is full. Skips those that are stored already.
-    fn next_batch(&self, view: &View) -> (Vec<(Key, Status)>, TransactionBuilder) {
+    fn next_batch(&self, current_view: impl Fn() -> View) -> (Vec<(Key, Status)>, TransactionBuilder) {
         let now = duration::rfc3339(clock::agreed());
         let mut batch = Vec::new();
         let mut plan = TransactionBuilder::new();
@@ -202,6 +202,9 @@ impl StatusQueue {
 
         while batch.len() < MAX_BATCH_OBJECTS && bytes < MAX_BATCH_BYTES {
             let Some((key, status)) = self.pending.lock().pop_first() else { break };
+
+            // A view from before the status was queued may lack its object, and nothing would queue it again.
+            let view = current_view();
             let entry = view.get(&key);
             let stored = entry.and_then(read_unversioned);
             let Some(object) = stored.and_then(|stored| status.merged_into(&stored, &now)) else { continue };
@@ -233,7 +236,7 @@ pub async fn write(store: Store, queue: Arc<StatusQueue>) {
             continue;
         };
 
-        let (batch, plan) = queue.next_batch(&store.view());
+        let (batch, plan) = queue.next_batch(|| store.view());
         if batch.is_empty() {
             queue.has_entries.notified().await;
         } else if let Err(error) = store.transact(plan.build(), Some(epoch)).await {
@@ -283,4 +286,42 @@ async fn create_class(objects: &Objects, kind: &'static api::Kind, epoch: Epoch)
     let transaction = TransactionBuilder::new().delete(CLASS_REQUEST).build();
     objects.store.transact(transaction, Some(epoch)).await.map_err(write_error)?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use agent_cluster::testing;
+    use api::Object;
+    use api::gateway::Identity;
+
+    use super::*;
+
+    #[test]
+    fn status_that_is_queued_during_a_batch_is_written() {
+        let gateway = |name: &str| Object(json!({"metadata": {"namespace": "default", "name": name}}));
+        let entry =
+            |name: &str| (keys::object(Resource::Gateway.kind(), "default", name), gateway(name).to_vec());
+        let status = |name: &str| {
+            let status = Status::of_gateway_without_class(&Identity::of(&gateway(name)), CLASS);
+            vec![(gateway_key("default", name), status)]
+        };
+
+        let queue = StatusQueue::default();
+        queue.push(status("early"));
+
+        // The second Gateway is created and planned just after the first view is taken.
+        let is_created = Cell::new(false);
+        let (batch, _) = queue.next_batch(|| {
+            if is_created.replace(true) {
+                return testing::view(&[entry("early"), entry("late")]);
+            }
+
+            queue.push(status("late"));
+            testing::view(&[entry("early")])
+        });
+
+        assert_eq!(batch.len(), 2);
+    }
 }

@@ -105,7 +105,12 @@ pub fn examine(reader: &Reader<'_>, service: &Object) -> Finding {
     causes.extend(blockages.collect::<Option<Vec<Cause>>>().unwrap_or_default());
 
     let best_port = ports.iter().map(|(_, state)| state).max_by_key(|state| state.ready.len());
-    let mut finding = Finding::new(best_port.map(|state| state.summary()).unwrap_or_default(), causes);
+    let mut summary = best_port.map(|state| state.summary()).unwrap_or_default();
+    if let Some(limit) = api::hold::of_service(service) {
+        summary = format!("{summary}; clients wait up to {} for a replacement", api::hold::format(limit));
+    }
+
+    let mut finding = Finding::new(summary, causes);
     for (port, state) in ports.iter().filter(|(port, _)| port.exists()) {
         let route = format!("{}/{}", port.port(), protocol(*port).as_str());
         finding.backends.push(state.backend(route, target_port(*port), &state.causes));

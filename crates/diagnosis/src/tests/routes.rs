@@ -35,6 +35,18 @@ fn misspelled_selector_shows_the_pods_labels() {
 }
 
 #[test]
+fn summary_of_a_service_names_its_hold() {
+    let mut cluster = Cluster::site();
+    assert_eq!(cluster.diagnose("Service/web").summary, "1 ready endpoint");
+
+    cluster.set("Service/web", "metadata.annotations", json!({"skein.dev/hold": "30s"}));
+    assert_eq!(
+        cluster.diagnose("Service/web").summary,
+        "1 ready endpoint; clients wait up to 30s for a replacement"
+    );
+}
+
+#[test]
 fn undefined_port_name_lists_the_defined_ones() {
     let mut cluster = without_endpoints();
     cluster.set("Service/web", "spec.ports.0.targetPort", json!("http"));

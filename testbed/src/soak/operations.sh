@@ -510,6 +510,9 @@ maintain_backup() {
     skein run --rm --volume "$name:/data" small:1 busybox rm /data/file
     eventually skein volume restore "$name" --yes
     check_and_remove_volume
+
+    # A volume's last backup outlives the volume. It is the newest in the list.
+    eventually skein backup rm "$(skein backup ls | awk 'END { print $1 }')"
 }
 
 # Runs alone, because a node that is joining or leaving would refuse the plan.

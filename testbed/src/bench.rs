@@ -10,6 +10,8 @@ mod containers;
 mod distant;
 mod failover;
 mod fifty;
+mod finished;
+mod holds;
 mod idle;
 mod ingress;
 mod large;
@@ -49,6 +51,8 @@ const STANDALONE_BENCHMARKS: &[(&str, Benchmark)] = &[
     ("compose", compose::compare_with_docker),
     ("swarm", swarm::compare),
     ("pod-cost", pod_cost::run),
+    ("finished", finished::run),
+    ("holds", holds::run),
     ("overlay", overlay::run),
     ("distant", distant::run),
     ("changes", changes::run),
@@ -73,6 +77,8 @@ pub const HELP: &str = "Benchmarks:
   compose    'compose up -d' and 'down' of ten services, compared with dockerd; runs only when named
   swarm      deploy, scale, update, a Job, failover and memory, compared with Docker's swarm mode; runs only when named
   pod-cost   log entries and CPU time for one pod of a Job, on its node and on another; runs only when named
+  finished   heap, 'run' and 'ps' beside 1,000 finished pods, and a start during 100 deletions; runs only when named
+  holds      requests to a Service without a hold, compared with the build SKEIN_OTHER; runs only when named
   overlay    CPU time per GB between pods, compared with the bare link; runs only when named
   backups    how long a backup pauses PostgreSQL with 1 GB under pgbench, compared with rsync; runs only when named
   changes    CPU time per agent for one change in small and large clusters; runs only when named.
@@ -197,6 +203,14 @@ impl Cluster {
         // Traces need a log line for each planning round and each step of a pod.
         settings.env.push(("SKEIN_LOG".into(), "info,agent::controllers=debug,agent::pods=debug".into()));
         Cluster::form_untraced(settings, prepare)
+    }
+
+    /// Forms the cluster with the agents' default log level, and loads the image.
+    fn form_with_image(settings: TestbedConfig, config: &BenchConfig) -> Result<Cluster, BenchError> {
+        let mut cluster = Cluster::form_untraced(settings, |_| Ok(()))?;
+        cluster.image.clone_from(&config.image);
+        cluster.load_image(&config.archive)?;
+        Ok(cluster)
     }
 
     /// Forms the cluster with the agents' default log level.
@@ -342,6 +356,18 @@ fn median(values: &[f64]) -> f64 {
     let mut values = values.to_vec();
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
+}
+
+/// The build of `skein` that the variable `SKEIN_OTHER` names.
+fn other_binary() -> Result<Option<PathBuf>, BenchError> {
+    let Some(path) = std::env::var_os("SKEIN_OTHER").map(PathBuf::from) else { return Ok(None) };
+    if !path.is_file() {
+        let message =
+            format!("SKEIN_OTHER is {}, which is not a file: set it to a skein binary", path.display());
+        return Err(std::io::Error::other(message).into());
+    }
+
+    Ok(Some(path))
 }
 
 /// Reads a value in kilobytes from a /proc file.

@@ -1,7 +1,7 @@
 //! Compares the request rate of the Ingress proxy and Debian's nginx, on one host with the same backend pod.
 //! Both write an access log.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::network::expose;
 use super::rates::{self, ROUND_SECONDS, Side};
@@ -16,14 +16,13 @@ location / { proxy_pass http://pod; proxy_http_version 1.1; proxy_set_header Con
 proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Real-IP $remote_addr; proxy_set_header X-Forwarded-Host $host;
 proxy_set_header X-Forwarded-Proto $scheme; proxy_set_header X-Forwarded-Port $server_port; } }";
 
-pub fn compare_with_nginx(cluster: &Cluster) -> Result<(), BenchError> {
+/// Starts the backend `site`: an nginx pod behind a Service and an Ingress. Returns the Service.
+pub fn start_site(cluster: &Cluster) -> Result<Value, BenchError> {
     let host = cluster.host(0);
     let shell = |line: &str| host.run_ok(["sh", "-ec", line]);
-    let write = |name: &str, text: String| std::fs::write(host.srv_path().join(name), text);
 
-    // The backend: an nginx pod behind a Service and an Ingress.
-    write(
-        "pod.conf",
+    std::fs::write(
+        host.srv_path().join("pod.conf"),
         format!(
             "{NGINX_COMMON_CONFIG} access_log off; server {{ listen 80; return 200 {}; }} }}",
             "x".repeat(1000)
@@ -37,13 +36,29 @@ pub fn compare_with_nginx(cluster: &Cluster) -> Result<(), BenchError> {
         "skein run -d --name site -l app=site {mounts} {} /usr/sbin/nginx -e stderr -c /srv/pod.conf",
         cluster.image
     ))?;
-    expose(cluster, "site", "ClusterIP", 80)?;
+    let service = expose(cluster, "site", "ClusterIP", 80)?;
 
     let spec = json!({"defaultBackend": {"service": {"name": "site", "port": {"number": 80}}}});
     cluster.api(0).post(
         "/apis/networking.k8s.io/v1/namespaces/default/ingresses",
         &json!({"metadata": {"name": "site"}, "spec": spec}),
     )?;
+
+    Ok(service)
+}
+
+/// A shell command that prints the requests per second that a URL serves.
+pub fn load_command(flags: &str, url: &str) -> String {
+    format!(
+        "wrk -t1 -c64 -d{ROUND_SECONDS}s {flags} {url} | awk '/Non-2xx/ {{exit 1}} /^Requests/ {{print $2}}'"
+    )
+}
+
+pub fn compare_with_nginx(cluster: &Cluster) -> Result<(), BenchError> {
+    let host = cluster.host(0);
+    let shell = |line: &str| host.run_ok(["sh", "-ec", line]);
+    let write = |name: &str, text: String| std::fs::write(host.srv_path().join(name), text);
+    start_site(cluster)?;
 
     // The proxy to compare with: nginx on the host, in front of the same pod.
     let pod_ip = shell("skein get pod site -o jsonpath={.status.podIP}")?;
@@ -72,9 +87,7 @@ pub fn compare_with_nginx(cluster: &Cluster) -> Result<(), BenchError> {
     ] {
         let side = |name, port, pids| Side {
             name,
-            command: format!(
-                "wrk -t1 -c64 -d{ROUND_SECONDS}s {flags} {scheme}://127.0.0.1:{port} | awk '/Non-2xx/ {{exit 1}} /^Requests/ {{print $2}}'"
-            ),
+            command: load_command(flags, &format!("{scheme}://127.0.0.1:{port}")),
             pids,
         };
 

@@ -47,9 +47,7 @@ struct Samples {
 
 pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
     let settings = TestbedConfig::new("bench-overlay", 3, config.directory.join("overlay"));
-    let mut cluster = Cluster::form_untraced(settings, |_| Ok(()))?;
-    cluster.image.clone_from(&config.image);
-    cluster.load_image(&config.archive)?;
+    let cluster = Cluster::form_with_image(settings, config)?;
 
     let _server = cluster.host(1).spawn([IPERF, "-s"])?;
     let pod_address = start_pods(&cluster)?;

@@ -33,9 +33,7 @@ pub fn complete(cluster: &Cluster, job: &Value) -> Result<(), BenchError> {
 
 pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
     let settings = TestbedConfig::new("bench-pod-cost", 3, config.directory.join("pod-cost"));
-    let mut cluster = Cluster::form_untraced(settings, |_| Ok(()))?;
-    cluster.image.clone_from(&config.image);
-    cluster.load_image(&config.archive)?;
+    let cluster = Cluster::form_with_image(settings, config)?;
 
     for parallelism in [1, 30] {
         measure(&cluster, parallelism)?;

@@ -25,6 +25,11 @@ struct Samples {
 
 /// Prints the medians and their ratio. A ratio above 1 favors the first side.
 pub fn compare(host: &Host, what: &str, sides: [Side; 2]) -> Result<(), BenchError> {
+    compare_hosts([host, host], what, sides)
+}
+
+/// Like [`compare`], with a host for each side's command.
+pub fn compare_hosts(hosts: [&Host; 2], what: &str, sides: [Side; 2]) -> Result<(), BenchError> {
     let mut samples = [Samples::default(), Samples::default()];
 
     // The two sides take turns at running first.
@@ -33,7 +38,7 @@ pub fn compare(host: &Host, what: &str, sides: [Side; 2]) -> Result<(), BenchErr
         let cpu_seconds = || side.pids.iter().copied().map(processes::cpu_seconds).sum::<f64>();
 
         let cpu_before = cpu_seconds();
-        let rate = run_for_number(host, &side.command)?;
+        let rate = run_for_number(hosts[index], &side.command)?;
         let requests = rate * f64::from(ROUND_SECONDS);
 
         samples[index].rates.push(rate);

@@ -14,7 +14,7 @@ pub mod stream;
 pub(super) mod table;
 
 use std::num::NonZeroUsize;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -95,13 +95,7 @@ pub fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchError> {
     let selects_all = arguments.iter().all(|name| *name == "ours");
     let is_selected = |name: &str| selects_all || is_named(name);
 
-    let other_binary = std::env::var_os("SKEIN_OTHER").map(PathBuf::from);
-    if let Some(path) = other_binary.as_ref().filter(|path| !path.is_file()) {
-        let message =
-            format!("SKEIN_OTHER is {}, which is not a file: set it to a skein binary", path.display());
-        return Err(std::io::Error::other(message).into());
-    }
-
+    let other_binary = super::other_binary()?;
     if other_binary.is_some() && ["memory", "kills", "restart", "observers"].into_iter().any(is_named) {
         let message =
             "with SKEIN_OTHER, only writes, reads and local can be measured: omit the other arguments";

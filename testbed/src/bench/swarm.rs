@@ -74,9 +74,7 @@ pub fn compare(config: &BenchConfig) -> Result<(), BenchError> {
         binds,
         ..TestbedConfig::new("bench-swarm", 2 * NODES, config.directory.join("swarm"))
     };
-    let mut cluster = Cluster::form_untraced(settings, |_| Ok(()))?;
-    cluster.image.clone_from(&config.image);
-    cluster.load_image(&config.archive)?;
+    let cluster = Cluster::form_with_image(settings, config)?;
 
     let skein = Skein { cluster: &cluster };
     let swarm = Swarm::form(&cluster)?;

@@ -63,6 +63,22 @@ def address_of(node: str) -> str:
     return f"10.77.0.{10 + int(node.removeprefix('host'))}"
 
 
+def fetch(node: str, port: int, method: str, path: str, seconds: float) -> tuple[str, str]:
+    """Sends one request to a node's port. Returns the body and the header `Server` of a successful response."""
+    connection = http.client.HTTPConnection(address_of(node), port, timeout=seconds * SLOWDOWN)
+    try:
+        connection.request(method, path)
+        response = connection.getresponse()
+        body = response.read().decode()
+    except http.client.HTTPException as error:
+        raise UnavailableError(repr(error)) from None
+    finally:
+        connection.close()
+
+    require(response.status == http.client.OK, f"{response.status}: {body}")
+    return body, response.getheader("Server", "")
+
+
 class AgentConnection(http.client.HTTPConnection):
     """HTTP over the socket that the testbed forwards to a node's agent."""
 

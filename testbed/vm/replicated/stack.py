@@ -1,13 +1,12 @@
 """The section `stack`: nginx, an application and PostgreSQL from one Compose file, through power cuts."""
 
-import http.client
 import subprocess
 import time
 from pathlib import Path
 
 import database
 from commands import COMPOSE, only_claim
-from machines import SLOWDOWN, Machines, UnavailableError, address_of, check, require, until
+from machines import Machines, check, fetch, require, until
 from replicas import CORE, check_identical, until_healthy
 
 PROJECT = Path(__file__).parent / "shop"
@@ -29,17 +28,8 @@ def deploy(machines: Machines) -> None:
 
 def order(node: str) -> int:
     """Returns the number of orders, including this one."""
-    connection = http.client.HTTPConnection(address_of(node), PORT, timeout=15 * SLOWDOWN)
-    try:
-        connection.request("GET", "/cgi-bin/order")
-        response = connection.getresponse()
-        body = response.read().decode()
-    except http.client.HTTPException as error:
-        raise UnavailableError(repr(error)) from None
-    finally:
-        connection.close()
-
-    require(response.status == http.client.OK and response.getheader("Server", "").startswith("nginx"), f"{response.status}: {body}")
+    body, server = fetch(node, PORT, "GET", "/cgi-bin/order", seconds=15)
+    require(server.startswith("nginx"), f"{server} responded: {body}")
     return int(body)
 
 

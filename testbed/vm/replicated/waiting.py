@@ -1,7 +1,6 @@
 """The section `waiting`: the clients of a highly available stack only wait, through a deploy, drains and power cuts."""
 
 import contextlib
-import http.client
 import itertools
 import subprocess
 import threading
@@ -14,7 +13,7 @@ from pathlib import Path
 
 import database
 from commands import COMPOSE, only_claim
-from machines import SLOWDOWN, Machines, UnavailableError, address_of, check, require, until
+from machines import Machines, UnavailableError, check, fetch, require, until
 from replicas import check_identical, until_healthy
 
 PROJECT = Path(__file__).parent / "notes"
@@ -35,21 +34,6 @@ class Attempt:
     error: str | None
 
 
-def fetch(node: str, method: str, path: str) -> str:
-    connection = http.client.HTTPConnection(address_of(node), PORT, timeout=TIMEOUT * SLOWDOWN)
-    try:
-        connection.request(method, path)
-        response = connection.getresponse()
-        body = response.read().decode()
-    except http.client.HTTPException as error:
-        raise UnavailableError(repr(error)) from None
-    finally:
-        connection.close()
-
-    require(response.status == http.client.OK, f"{response.status}: {body}")
-    return body
-
-
 class Client:
     """Opens 20 connections a second, however long the earlier ones wait."""
 
@@ -65,7 +49,7 @@ class Client:
         started_at = time.monotonic()
         error = None
         try:
-            fetch(node, method, path)
+            fetch(node, PORT, method, path, TIMEOUT)
         except (UnavailableError, OSError) as failure:
             error = f"{method} {path} through {node}: {failure!r}"
 
@@ -89,7 +73,7 @@ class Client:
         try:
             yield
             for node in nodes:
-                until("the database", partial(fetch, node, "GET", NOTES))
+                until("the database", partial(fetch, node, PORT, "GET", NOTES, TIMEOUT))
         finally:
             stop.set()
             sender.join()
@@ -108,7 +92,8 @@ class Client:
         print(f"ok  {what}: {len(attempts)} requests, no failed GET, {failed_writes} failed writes, longest wait {longest:.1f} s")
 
     def check_rows(self, node: str) -> None:
-        rows = Counter(int(number) for number in fetch(node, "GET", NOTES).split())
+        notes, _ = fetch(node, PORT, "GET", NOTES, TIMEOUT)
+        rows = Counter(int(number) for number in notes.split())
         acknowledged = {attempt.number for attempt in self.attempts if attempt.method == "POST" and not attempt.error}
 
         check(acknowledged and acknowledged <= rows.keys(), f"acknowledged rows are missing: {sorted(acknowledged - rows.keys())}")

@@ -32,7 +32,7 @@ pub fn limit(object: &Object) -> Option<Duration> {
 
 /// Like [`limit`], unless the Service has no pods of its own.
 pub fn of_service(service: &Object) -> Option<Duration> {
-    limit(service).filter(|_| selects_pods(service))
+    if selects_pods(service) { limit(service) } else { None }
 }
 
 pub(crate) fn selects_pods(service: &Object) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! Deleting the conntrack entry is not enough, because the client learns of it only when it sends. We cannot reset the
 //! connection ourselves, because we do not know its sequence numbers. So the client gets a SYN-ACK, which it answers with an
-//! ACK (RFC 5961, section 4). That ACK is translated anew, and whoever receives it responds with a valid reset.
+//! ACK (RFC 5961, section 4). That ACK is translated again, and whoever receives it responds with a valid reset.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};

@@ -141,8 +141,11 @@ impl Backends {
     }
 
     fn hold(&self, service: &Key, port: &str, best_tier: Option<Tier>) -> Option<Hold> {
-        let limit = self.services.get(service)?.hold.as_ref().filter(|_| self.are_holds_enabled)?.limit;
+        if !self.are_holds_enabled {
+            return None;
+        }
 
+        let limit = self.services.get(service)?.hold.as_ref()?.limit;
         let phase = match self.holds.phase(service) {
             Some(holds::Phase::Waiting { until }) => Phase::Waiting { until },
             _ if best_tier == Some(Tier::ReadySuspected) => Phase::Suspected,

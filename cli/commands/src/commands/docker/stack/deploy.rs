@@ -190,7 +190,8 @@ impl Deploy {
         let availability = flags.or_remembered(&deployed.list_owned(&WORKLOAD_KINDS).await?);
         let volume_bytes = availability.volume_bytes();
 
-        let mount_request = self.mounts.request(volume_bytes)?.filter(|_| inputs.console.is_none());
+        let mount_request = self.mounts.request(volume_bytes)?;
+        let mount_request = if inputs.console.is_none() { mount_request } else { None };
         let directories =
             Directories::plan(deployed, mount_request, &mut project, inputs.folder, node.as_deref()).await?;
         if !directories.refusals.is_empty() {
@@ -203,6 +204,7 @@ impl Deploy {
         tenant::choose_network(deployed, &mut project, &mut existing_objects).await?;
 
         let expected_objects = directories.expected_objects(&existing_objects)?;
+        let ships_files = self.ship_files || volume_bytes.is_some();
         let translate = |images: &Images| {
             let context = Context {
                 name: deployed.name,
@@ -211,7 +213,7 @@ impl Deploy {
                 read: inputs.read,
                 existing: &expected_objects,
                 replicated_size: self.replicate_volumes.or(volume_bytes),
-                read_shipment: inputs.read_shipment.filter(|_| self.ship_files || volume_bytes.is_some()),
+                read_shipment: if ships_files { inputs.read_shipment } else { None },
                 reserves_devices: self.reserve_devices,
                 replicates_mounts: directories.is_active() || volume_bytes.is_some(),
                 availability,

@@ -45,8 +45,8 @@ const FIRST_PASS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Targets by the link's path, which is relative to /var/log.
 type Links = BTreeMap<PathBuf, PathBuf>;
-/// The links that earlier passes wanted.
-type Published = BTreeMap<PodUid, Links>;
+/// The links that earlier passes wanted. A list takes less memory than a map, also for finished pods.
+type Published = BTreeMap<PodUid, Box<[(PathBuf, PathBuf)]>>;
 
 /// The pods whose links a pass updates.
 enum Scope {
@@ -172,7 +172,7 @@ fn publish(
     for pod in pods {
         let links = wanted_links(paths, pod);
         wanted.extend(links.clone());
-        published.insert(pod.spec.uid.clone(), links);
+        published.insert(pod.spec.uid.clone(), Vec::from_iter(links).into_boxed_slice());
     }
 
     replace_links(var_log, present, wanted)?;

@@ -34,7 +34,8 @@ struct State {
     spec: PodSpec,
     shim: Option<Arc<Shim>>,
     released: bool,
-    containers: BTreeMap<ContainerName, ContainerState>,
+    /// Boxed, because a map reserves room for eleven entries, and a finished pod keeps it.
+    containers: BTreeMap<ContainerName, Box<ContainerState>>,
 }
 
 impl Pod {
@@ -54,7 +55,7 @@ impl Pod {
 
     pub fn state(&self) -> PodState {
         let current = self.locked();
-        let containers = current.containers.values().cloned().collect();
+        let containers = current.containers.values().map(|state| (**state).clone()).collect();
         PodState {
             spec: current.spec.clone(),
             sandboxed: current.shim.is_some(),
@@ -85,7 +86,7 @@ impl Pod {
     }
 
     pub fn container(&self, name: &ContainerName) -> Option<ContainerState> {
-        self.locked().containers.get(name).cloned()
+        self.locked().containers.get(name).map(|state| (**state).clone())
     }
 
     pub fn shim(&self) -> Option<Arc<Shim>> {
@@ -105,7 +106,7 @@ impl Pod {
     }
 
     pub fn set_container(&self, state: ContainerState) {
-        self.locked().containers.insert(state.name.clone(), state);
+        self.locked().containers.insert(state.name.clone(), Box::new(state));
         self.notify();
     }
 

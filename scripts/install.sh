@@ -12,6 +12,17 @@ export DEBIAN_FRONTEND=noninteractive
 fail() { echo "install.sh: $*" >&2; exit 1; }
 write_flags() { if [ -n "$address" ]; then mkdir -p /etc/default && echo "SKEIN_FLAGS=--address $address" >/etc/default/skein; fi; }
 
+# A new machine may be updating its lists, and DPkg::Lock::Timeout does not cover their lock.
+update_lists() {
+    local output
+    for _ in {1..100}; do
+        if output=$(LC_ALL=C apt-get update -q 2>&1); then return; fi
+        [[ $output = *'Could not get lock'* ]] || break
+        sleep 3
+    done
+    fail "$output"
+}
+
 file=${1:-} unit=
 case $#:$file in
     [12]:*.deb | [12]:*.rpm | [12]:*.tar.gz) address=${2:-} ;;
@@ -38,7 +49,7 @@ done
 if ! command -v nft >/dev/null; then
     case $installer in
         apt-get*)
-            apt-get update -q
+            update_lists
             apt-get install -q -y --no-install-recommends nftables
             ;;
         dnf* | zypper*) $installer -y nftables ;;
@@ -55,7 +66,7 @@ if [[ $file = *.rpm ]]; then
     write_flags
 
     if [ "$(rpm -q skein)" = "$(rpm -qp "$file")" ]; then
-        rpm --reinstall "$file"
+        rpm --reinstall --nosignature "$file"
     elif [[ $installer = dnf* ]]; then
         dnf install -y "$file"
     else

@@ -25,6 +25,7 @@ use agent_cluster::{client_limits, client_runtime, clock, keyring, restart};
 use agent_disks::images::copies::report::ImageHealth;
 use agent_disks::volumes;
 use agent_members::members::address::host::Host;
+use agent_members::members::join::{JoinError, Role};
 use agent_members::members::{address, advertised, duplicate_members, timeout_factor};
 use agent_members::recovery::{copies, order, rebuild};
 use agent_pods::pods;
@@ -385,7 +386,7 @@ async fn request_setup(
             let status = Ok("waiting for 'skein init' or 'skein join'".into());
             return Ok(json!(agent_operations::doctor::check_unjoined(config, status).await));
         }
-        Some(Endpoint::CheckUnjoined) => return Ok(json!(skein_v1::SetupSupport { node_options: true })),
+        Some(Endpoint::CheckUnjoined) => return Ok(json!(skein_v1::SetupSupport { node_options: true, witness: true })),
         Some(Endpoint::Init) => {
             let fields: serde_json::Map<String, Value> = serde_json::from_slice(&body).unwrap_or_default();
             let skein_v1::InitRequest { name, pod_cidr, service_cidr, vxlan_port, advertise_address, timeout_factor, encrypt, node_address } =
@@ -397,12 +398,19 @@ async fn request_setup(
             SetupCommand::Init { name, advertise: advertise_address, selector: node_address, factor, encrypt, network: network.map_err(|error| bad_request(&error))? }
         }
         Some(Endpoint::Join) => {
-            let skein_v1::JoinRequest { address: text, token, name, advertise_address, node_address, no_voter } =
+            let skein_v1::JoinRequest { address: text, token, name, advertise_address, node_address, no_voter, witness, timeout_factor } =
                 serde_json::from_slice(&body).unwrap_or_default();
             let token = Token::parse(&token).map_err(|error| bad_request(&error))?;
             let address = parse_address(&text).ok_or_else(|| bad_request(&format!("invalid address \"{text}\": use IP or IP:PORT")))?;
 
-            let options = JoinOptions { address, token, name, selector: node_address, no_voter };
+            let role = match (no_voter, witness) {
+                (true, true) => return Err(bad_request(&JoinError::WitnessWithoutVote)),
+                (true, false) => Role::NoVoter,
+                (false, true) => Role::Witness,
+                (false, false) => Role::Ordinary,
+            };
+
+            let options = JoinOptions { address, token, name, selector: node_address, role, timeout_factor };
             SetupCommand::Join { options, advertise: advertise_address }
         }
         Some(Endpoint::RestoreBackup) => {
@@ -566,6 +574,7 @@ fn base_response(cluster: &agent_cluster::cluster::Cluster) -> SetupResponse {
         name: cluster.name().into(),
         address: cluster.identity.member.address.to_string(),
         node_address: Some(address::describe(&Host::read(), cluster.identity.local_ip())),
+        witness: cluster.identity.member.witness,
         ..SetupResponse::default()
     }
 }

@@ -9,6 +9,9 @@ machines:
   - {name: host2, host: 192.0.2.12, user: admin, interface: eth0}
   - {name: host3, host: 192.0.2.13, user: admin, address: 192.0.2.13}
   - {name: edge, host: edge.example.com, port: 2222, advertiseAddress: 203.0.113.7, noVoter: true}
+  - {name: tiebreaker, host: 192.0.2.14, user: admin, witness: true}
+
+replicatedVolumes: true
 
 network:
   podCIDR: 10.42.0.0/16

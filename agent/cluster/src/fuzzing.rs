@@ -114,6 +114,7 @@ fn requests() -> Vec<Vec<u8>> {
         Request::StartDrill(b"{}".to_vec()),
         Request::ReportBoot { run_id: text(), checks_requirement: true },
         Request::Reboot { boot_id: text() },
+        Request::PackageWork,
         Request::SurveyDirectory { path: text(), other_paths: vec![text()] },
         Request::StopDrill { id: text() },
         Request::SignToken(b"{}".to_vec()),

@@ -632,6 +632,7 @@ pub mod testing {
             api_port: 0,
             block: 0,
             no_voter: false,
+            witness: false,
             seal_key: String::new(),
             versions: None,
         };

@@ -1,6 +1,7 @@
 //! Which nodes vote.
 
 pub mod planner;
+pub mod witness;
 
 use std::collections::BTreeMap;
 

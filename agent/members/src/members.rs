@@ -26,3 +26,4 @@ pub mod timeout_factor;
 pub mod trust;
 pub mod versions;
 pub mod voters;
+pub mod witness;

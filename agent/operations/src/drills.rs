@@ -9,7 +9,6 @@ pub mod local;
 pub(crate) mod records;
 pub mod target;
 
-use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -19,13 +18,12 @@ use agent_cluster::identity::roster::Member;
 use agent_cluster::mesh::MeshError;
 use agent_cluster::mesh::wire::{Request, Response};
 use agent_cores::timing;
-use agent_members::members::fitness::unable_to_write;
 use agent_members::members::probe::{Pings, kernel_responds};
 use agent_objects::objects::no_leader;
 use api::errors::ApiError;
 use api::skein_v1::{Drill, DrillKind, DrillRequest, DrillResponse, DrillStatus, StoppedDrills};
 use futures_util::future::join_all;
-use raft_store::{NodeId, View};
+use raft_store::View;
 use runtime::Runtime;
 use serde::{Deserialize, Serialize};
 use tokio::net::UdpSocket;
@@ -50,20 +48,6 @@ struct StartRequest {
     id: String,
     user: String,
     request: DrillRequest,
-}
-
-/// The voters that do not respond, and the nodes that cannot store writes or are in a drill. It sends probes, because
-/// the store learns of a failure only a moment later.
-pub(crate) async fn unavailable_nodes(cluster: &Cluster, pings: &Pings, view: &View) -> BTreeSet<String> {
-    let Cluster { mesh, store, .. } = cluster;
-    let me = cluster.me();
-
-    let voters = [view.members().voters.as_slice(), &view.members().voters_outgoing].concat();
-    let is_silent = async |id: NodeId| (id != me && !pings.agent_responds(mesh, id).await).then_some(id);
-    let silent_voters = join_all(voters.into_iter().map(is_silent)).await.into_iter().flatten();
-
-    let down_nodes = silent_voters.chain(unable_to_write(store, view)).map(|id| mesh.name_of(id));
-    down_nodes.chain(records::all(view).into_iter().map(|record| record.drill.node)).collect()
 }
 
 impl Drills {

@@ -6,6 +6,7 @@ pub mod drills;
 pub mod monitor;
 pub mod node;
 pub mod notifications;
+pub mod obstacles;
 pub mod problems;
 mod reboot_record;
 pub mod reboots;

@@ -51,14 +51,12 @@ use control::health::{self, Health};
 use control::ingresses::GATEWAY_PORTS;
 use warnings::Warnings;
 
-/// The condition of a node whose network another program's rules drop.
-pub const NETWORK_BLOCKED: &str = "NetworkBlocked";
+pub use control::health::NETWORK_BLOCKED;
 
 /// The condition of a node that cannot exchange pod traffic with some ready nodes.
 pub const PEERS_UNREACHABLE: &str = "PeersUnreachable";
 
-/// Kubernetes' name for the condition of a node whose part of the network could not be set up.
-pub const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
+pub use control::health::NETWORK_UNAVAILABLE;
 
 /// The condition of a node whose store has a separate disk, which is nearly full.
 const STORE_DISK_LOW: &str = "StoreDiskLow";
@@ -244,6 +242,7 @@ fn with_current_status(sources: &StatusSources, view: &View, node: &Object, prob
     logins::report(&mut updated_node, problems.invalid_logins.as_deref());
     warnings::report(&mut updated_node, &problems.warnings);
     set_memory_taint(&mut updated_node);
+    agent_members::members::witness::mark(&mut updated_node, cluster.identity.member.witness);
     set_ingress_condition(&mut updated_node, sources.ingress.borrow().as_ref());
     set_clock_condition(&mut updated_node, *cluster.clock_suspicion.borrow());
     annotate_published(

@@ -91,8 +91,7 @@ async fn plan(
     let reports =
         join_all(nodes.iter().map(|node| survey::boot_report(cluster, node, run_id, options.if_required)))
             .await;
-    let all_facts = survey::facts(cluster, pings, view, nodes.clone()).await;
-    let all_facts = all_facts.ok_or_else(|| ApiError::Internal("the check was interrupted".into()))?;
+    let all_facts = survey::facts(cluster, pings, view, nodes.clone()).await?;
 
     let mut plan = RebootPlan::default();
     for ((node, report), facts) in nodes.into_iter().zip(reports).zip(all_facts) {

@@ -107,6 +107,7 @@ fn generate_cluster(
         api_port: config.api_port,
         block: 0,
         no_voter: false,
+        witness: false,
         seal_key: pki::hex(&seal_key.public()),
         versions: roster::supported_versions(),
     };

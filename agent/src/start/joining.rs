@@ -7,7 +7,7 @@ use agent_cluster::config::Config;
 use agent_cluster::identity::pki::{self, Token};
 use agent_cluster::identity::{self, Identity};
 use agent_cluster::mesh::join;
-use agent_cluster::mesh::wire::{JoinRequest, JoinResponse, NO_VOTER_PREFIX};
+use agent_cluster::mesh::wire::{JoinRequest, JoinResponse};
 use agent_cluster::store::OpenMode;
 use agent_cores::timing;
 use agent_members::members::address::{mismatch, selection};
@@ -19,6 +19,7 @@ use api::skein_v1::AddressSelector;
 use super::host_network::{self, Origin};
 use super::wiring::start;
 use super::{RunError, SetupResponse, base_response, node_name};
+use agent_members::members::join::Role;
 
 pub(super) struct JoinOptions {
     /// The mesh address of any member.
@@ -26,22 +27,29 @@ pub(super) struct JoinOptions {
     pub token: Token,
     pub name: Option<String>,
     pub selector: Option<AddressSelector>,
-    pub no_voter: bool,
+    pub role: Role,
+    /// The cluster's timeout factor, if the caller knows it. A slow machine needs it for its first connection.
+    pub timeout_factor: Option<u32>,
 }
 
 pub(super) async fn join_cluster(
     config: &Config,
-    JoinOptions { address, token, name, selector, no_voter }: JoinOptions,
+    JoinOptions { address, token, name, selector, role, timeout_factor }: JoinOptions,
 ) -> Result<(Arc<ApiServer>, SetupResponse), RunError> {
     let name = node_name(config, name)?;
     let choice = selection::choose(config, selector.as_ref(), Some(address))?;
+
+    timing::set_factor(timeout_factor.unwrap_or(1));
 
     // Two connections, because a member waits only briefly for the request, and the steps between may be slow.
     let connect = || join::connect(address, &token, raft_store::Supported::OURS);
     let greeting = connect().await?.greeting;
     timing::set_factor(greeting.timeout_factor.unwrap_or(1));
 
-    if no_voter && !greeting.accepts_no_voter {
+    if role == Role::Witness && !greeting.accepts_witness {
+        return Err(join::JoinError::Refused(JoinError::WitnessUnsupported.to_string()).into());
+    }
+    if role == Role::NoVoter && !greeting.accepts_no_voter {
         return Err(join::JoinError::Refused(JoinError::NoVoterUnsupported.to_string()).into());
     }
 
@@ -60,7 +68,7 @@ pub(super) async fn join_cluster(
     let key = identity::joining_key(&config.data, &token.ca_hash)?;
     let signing_request = pki::signing_request(&key)?;
     let request = JoinRequest {
-        secret: format!("{}{}", if no_voter { NO_VOTER_PREFIX } else { "" }, token.secret),
+        secret: format!("{}{}", role.prefix(), token.secret),
         name,
         address: SocketAddr::new(node_address, config.mesh_port),
         api_port: config.api_port,

@@ -2,10 +2,27 @@
 
 use std::net::SocketAddr;
 
+use crate::Object;
+use crate::typed::Node;
+
 /// UDP port of the mesh.
 pub const MESH_PORT: u16 = 7443;
 /// On a Node: the time (RFC 3339) until which it is being upgraded. Leaders of older releases ignore it.
 pub const UNTIL_ANNOTATION: &str = "skein.dev/upgrading-until";
+/// On a Node that is drained. It then also stops being a voter.
+pub const DRAIN_ANNOTATION: &str = "skein.dev/drain";
+/// The value of [`DRAIN_ANNOTATION`] that also moves the node's copies of replicated volumes away.
+pub const EVACUATION_MARK: &str = "volumes";
+/// The label and the taint of a witness, which votes but runs no workloads. Its agent maintains both.
+pub const WITNESS: &str = "skein.dev/witness";
+
+pub fn is_evacuated(node: &Object) -> bool {
+    Node::of(node).spec().unschedulable() && node.annotation(DRAIN_ANNOTATION) == Some(EVACUATION_MARK)
+}
+
+pub fn is_witness(node: &Object) -> bool {
+    node.label(WITNESS).is_some()
+}
 
 /// Parses a member's address, with an optional port.
 pub fn parse_address(text: &str) -> Option<SocketAddr> {

@@ -19,6 +19,7 @@ mod image_retention;
 mod images;
 mod needs;
 mod notifications;
+pub mod obstacles;
 pub mod pruning;
 mod rebalancing;
 mod reboots;

@@ -221,7 +221,9 @@ fn choose_holder<'a>(
         let is_holder = Some(node.name()) == current;
         conditions::is_true(node, "Ready") || (is_holder && health::is_in_service(node))
     };
-    let eligible_nodes = nodes().filter(|node| may_hold(node) && node.label(EXCLUDE_LABEL).is_none());
+    let eligible_nodes = nodes().filter(|node| {
+        may_hold(node) && node.label(EXCLUDE_LABEL).is_none() && !api::members::is_witness(node)
+    });
 
     // The criteria, most important first. For each, lower is better.
     let best_node = eligible_nodes.min_by_key(|node| {
@@ -241,7 +243,7 @@ fn choose_holder<'a>(
 
     let best_node = best_node.map(Object::name).or(current);
     let best_node = best_node.ok_or_else(|| {
-        format!("No node can hold the address: every node is not ready or has the label {EXCLUDE_LABEL}")
+        format!("No node can hold the address: every node is not ready, is a witness or has the label {EXCLUDE_LABEL}")
     })?;
     *loads.entry(best_node).or_default() += usize::from(Some(best_node) != current);
 

@@ -158,6 +158,12 @@ pub const MEMORY_PROTECTION: Version = RELEASE_0_5;
 pub const HELD_REQUESTS: Version = RELEASE_0_5;
 /// A load balancer's address is published by its holder, once that serves it.
 pub const PENDING_ADDRESSES: Version = RELEASE_0_5;
+/// A drain can move a node's copies of replicated volumes away. An older leader would leave them.
+pub const EVACUATION: Version = RELEASE_0_5;
+/// Nodes report a package manager at work.
+pub const PACKAGE_WORK: Version = RELEASE_0_5;
+/// Witnesses. An older leader would give them addresses and copies.
+pub const WITNESSES: Version = RELEASE_0_5;
 
 #[cfg(test)]
 mod tests {

@@ -27,6 +27,15 @@ pub const AGENT_DOWN_REASON: &str = "AgentAway";
 /// The annotation in which a node lists the ready nodes that it cannot reach, separated by commas.
 pub const UNREACHABLE_PEERS: &str = "skein.dev/unreachable-nodes";
 
+/// The condition of a node whose network another program's rules drop.
+pub const NETWORK_BLOCKED: &str = "NetworkBlocked";
+/// Kubernetes' name for the condition of a node whose part of the network could not be set up.
+pub const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
+/// The condition of a node that is short of disk space.
+pub const DISK_PRESSURE: &str = "DiskPressure";
+/// The condition of a node whose clock differs from those of the voters.
+pub const CLOCK_SUSPECT: &str = "ClockSuspect";
+
 /// A node's health, as the leader has recorded it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Health {

@@ -50,7 +50,7 @@ impl ListeningNode {
         let is_listening = Health::of(node) == Health::Healthy
             && conditions::is_true(node, "Ready")
             && conditions::is_true(node, READY);
-        if !is_listening {
+        if !is_listening || api::members::is_witness(node) {
             return None;
         }
 

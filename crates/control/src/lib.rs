@@ -43,6 +43,7 @@ pub mod missing;
 mod namespace;
 mod node;
 mod nodes;
+pub mod obstacles;
 mod outages;
 mod ownership;
 mod pod;

@@ -22,6 +22,7 @@ pub struct NodeSummary {
     has_taints: bool,
     pub has_no_execute_taint: bool,
     pub is_cordoned: bool,
+    pub is_witness: bool,
     pub is_deleting: bool,
     pub ready: bool,
 }
@@ -41,9 +42,15 @@ impl NodeSummary {
             has_taints: !spec.taints().is_empty(),
             has_no_execute_taint: spec.taints().any(|taint| taint.effect() == TaintEffect::NoExecute),
             is_cordoned: spec.unschedulable(),
+            is_witness: api::members::is_witness(node),
             is_deleting: node.is_deleting(),
             ready: conditions::is_true(node, "Ready"),
         }
+    }
+
+    /// Whether it can start ordinary pods, unless a taint keeps them away.
+    pub fn takes_pods(&self) -> bool {
+        self.ready && !(self.is_cordoned || self.is_witness || self.cannot_start_pods)
     }
 
     /// Whether it accepts, without any preference, every pod that has no node selector or affinity.

@@ -59,6 +59,12 @@ pub fn is_member(cx: &Context<'_>, node: &str) -> bool {
     cx.view.get(format!("{MEMBER_PREFIX}{node}").as_bytes()).is_some()
 }
 
+/// Whether a drain moves the node's copies of replicated volumes away.
+pub fn is_evacuated(cx: &Context<'_>, node: &str) -> bool {
+    cx.view.version() >= crate::features::EVACUATION
+        && cx.cached(&key(node)).is_some_and(|node| api::members::is_evacuated(node.object()))
+}
+
 /// The address at which other nodes reach a node behind NAT.
 pub fn external_address<'a>(cache: &'a Cache, node: &str) -> Option<&'a str> {
     let mut addresses = api::typed::Node::of(cache.get(&key(node))?.object()).status().addresses();

@@ -223,6 +223,12 @@ pub fn on_change(
                 on_node(cache, cached.name(), queue);
             }
 
+            let is_evacuated =
+                |node: Option<&Cached>| node.is_some_and(|node| api::members::is_evacuated(node.object()));
+            if is_evacuated(before) != is_evacuated(after) {
+                queue.extend(volumes::replicated_volumes(cache));
+            }
+
             // A pod that was pinned to an unreachable node may now fit this one.
             if before.map(|node| node.labels()) != after.map(|node| node.labels()) {
                 on_unreachable_nodes(cache, queue);

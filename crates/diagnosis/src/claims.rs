@@ -356,6 +356,25 @@ fn data_node_cause(reader: &Reader<'_>, title: Title<'_>, volume: &Object) -> Op
     }
 }
 
+/// For a volume whose secondary was on a removed node.
+fn replacement_remedy(reader: &Reader<'_>, record: &Record) -> String {
+    let nodes = reader.list(Node::KIND, "").unwrap_or_default();
+    let others =
+        nodes.iter().filter(|node| node.name() != record.primary.node && !api::members::is_witness(node));
+
+    let mut remedy = format!(
+        "Node {} was removed. The new copy needs another node with room for it",
+        record.secondary.node
+    );
+    for node in others {
+        if let Some(problem) = replication::Capacity::of(node).and_then(|capacity| capacity.problem) {
+            remedy += &format!(". On {}, {problem}", node.name());
+        }
+    }
+
+    remedy
+}
+
 fn replication_cause(
     reader: &Reader<'_>,
     title: Title<'_>,
@@ -410,6 +429,12 @@ fn replication_cause(
     };
     if let Some(remedy) = remedy {
         return Some(cause.remedy(&remedy));
+    }
+
+    let secondary = &record.secondary.node;
+    if status == Status::Degraded && matches!(reader.get(Node::KIND, "", secondary), Err(Unreadable::Missing))
+    {
+        return Some(cause.remedy(&replacement_remedy(reader, record)));
     }
 
     let inspect = format!("'skein volume inspect {arguments}' shows the state of both copies");

@@ -31,6 +31,22 @@ enum Family {
     Alpine,
 }
 
+/// The programs that replicated volumes need, each with its package.
+pub const REPLICATION_PROGRAMS: [(&str, Package); 10] = [
+    ("drbdadm", Package::DrbdUtils),
+    ("drbdsetup", Package::DrbdUtils),
+    ("drbdmeta", Package::DrbdUtils),
+    ("mkfs.ext4", Package::E2fsprogs),
+    ("e2fsck", Package::E2fsprogs),
+    ("resize2fs", Package::E2fsprogs),
+    ("fsfreeze", Package::UtilLinux),
+    ("losetup", Package::Losetup),
+    ("modprobe", Package::Kmod),
+    ("modinfo", Package::Kmod),
+];
+/// The same for backups.
+pub const BACKUP_PROGRAMS: [(&str, Package); 1] = [("restic", Package::Restic)];
+
 /// The releases whose restic is older than backups need: Debian 11, and Ubuntu 20.04 and 22.04.
 const RELEASES_WITH_OLD_RESTIC: [&str; 3] = ["bullseye", "focal", "jammy"];
 
@@ -41,6 +57,16 @@ impl Package {
         let os_release = paths.iter().find_map(|path| std::fs::read_to_string(path).ok());
 
         self.advice_on(&os_release.unwrap_or_default())
+    }
+
+    /// Its name for apt.
+    pub fn deb_name(self) -> &'static str {
+        self.name(Family::Debian)
+    }
+
+    /// Its name for dnf. zypper has the same names for the packages of the two lists of programs.
+    pub fn rpm_name(self) -> &'static str {
+        self.name(Family::Fedora)
     }
 
     fn advice_on(self, os_release: &str) -> String {

@@ -22,6 +22,7 @@ fn member(id: u64) -> Member {
         api_port: 0,
         block: 0,
         no_voter: false,
+        witness: false,
         seal_key: String::new(),
         versions: None,
     }

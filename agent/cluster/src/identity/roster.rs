@@ -31,6 +31,9 @@ pub struct Member {
     pub block: u16,
     #[serde(default)]
     pub no_voter: bool,
+    /// It votes, but gets no workloads, addresses or copies. From cluster version 8 on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub witness: bool,
     /// The public key that the keyring is sealed to for this member, in hex. Empty until its agent has
     /// published it.
     #[serde(default)]

@@ -59,6 +59,8 @@ pub struct Greeting {
     pub wireguard_ports: Vec<u16>,
     /// Whether the member knows [`wire::NO_VOTER_PREFIX`].
     pub accepts_no_voter: bool,
+    /// Whether it knows [`wire::WITNESS_PREFIX`].
+    pub accepts_witness: bool,
 }
 
 /// A connection to a member, on which the cluster has not been asked to change anything yet.
@@ -161,6 +163,7 @@ pub async fn serve(mesh: Mesh, connection: Connection, permit: OwnedSemaphorePer
         is_behind_nat: mesh.0.is_behind_nat,
         wireguard_ports: mesh.0.wireguard_ports.borrow().clone(),
         accepts_no_voter: true,
+        accepts_witness: true,
     };
 
     let receive_request = async {

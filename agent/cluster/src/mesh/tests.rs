@@ -43,6 +43,7 @@ fn start_node_with(name: &str, epoch: u64, network: ClusterNetwork) -> TestNode 
         api_port: 0,
         block: 0,
         no_voter: false,
+        witness: false,
         seal_key: String::new(),
         versions: None,
     };

@@ -165,6 +165,8 @@ pub enum Request {
     Reboot { boot_id: String },
     /// Measure a directory of the receiver, and resolve the other paths. Answered by `Usage`. From cluster version 7 on.
     SurveyDirectory { path: String, other_paths: Vec<String> },
+    /// Report what blocks the receiver's shutdown. Answered by `PackageWork`. From cluster version 8 on.
+    PackageWork,
 }
 
 /// What a node reports for a run of reboots.
@@ -335,6 +337,7 @@ pub enum Response {
     /// The XXH3 of each 4 KiB, or `None` where the disk reports an error.
     BlockChecksums(Vec<Option<u64>>),
     Boot(BootReport),
+    PackageWork(Option<String>),
 }
 
 /// The cluster versions that a joining node's binary supports. Sent before the `JoinRequest` from version 2 of
@@ -358,6 +361,8 @@ pub struct JoinRequest {
 
 /// Precedes the secret of a node that must never vote. An older leader thus refuses the join, and cannot ignore the option.
 pub const NO_VOTER_PREFIX: &str = "no-voter:";
+/// The same for a witness.
+pub const WITNESS_PREFIX: &str = "witness:";
 
 /// Everything that a node needs to become a member.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

@@ -76,8 +76,7 @@ pub fn error_message(names: &[String]) -> String {
     )
 }
 
-/// The Node condition that reports a disk with too little free space.
-pub const DISK_PRESSURE: &str = "DiskPressure";
+pub use control::health::DISK_PRESSURE;
 /// The reason of that condition if the disk holds the store.
 pub const STORE_FULL_REASON: &str = "StoreDiskFull";
 

@@ -7,6 +7,7 @@ mod fencing;
 mod fitness;
 mod gossip;
 mod node;
+mod obstacles;
 mod pod_status;
 mod pods;
 mod replica;

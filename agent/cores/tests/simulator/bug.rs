@@ -16,4 +16,6 @@ pub enum Bug {
     SkippedProbe,
     /// Gossip is not told how late its timers are.
     IgnoredTimerDelay,
+    /// The survey of a node's obstacles is not told of broken links.
+    IgnoredLinks,
 }

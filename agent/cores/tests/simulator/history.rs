@@ -23,6 +23,8 @@ pub enum Check {
     Endpoints,
     /// It then stops writing.
     Quiet,
+    /// The cluster accepts writes after an operation has taken down a node that was free to go.
+    Quorum,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

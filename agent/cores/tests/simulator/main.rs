@@ -2,7 +2,8 @@
 //!
 //! Real are gossip, Raft with its log, the failure detector, fitness, the choice of voters, the comparison of clocks, the
 //! controllers, leases and pod plans. `agent` drives them as the agent's drivers do, on the machines of `world`. `run` mixes `faults`
-//! with the changes of `user`. `history` and `convergence` are the checkers, and `bug` tests them.
+//! with the changes of `user`. `history` and `convergence` are the checkers, and `bug` tests them. `operations` takes nodes down
+//! as `control::obstacles` permits.
 //!
 //! Not simulated: the API server, events, volumes, images, the overlay and its probes, the keyring, full disks, removals,
 //! upgrades, and the transfer of leadership to a voter that reaches more nodes.
@@ -23,6 +24,7 @@ mod history;
 mod machine;
 mod network;
 mod objects;
+mod operations;
 mod planted;
 mod run;
 mod scenarios;

@@ -99,12 +99,25 @@ impl Run {
             run.advance(2 * STEP_MS)?;
         }
 
-        let has_formed = |run: &Run| {
+        run.heal_and_form(FORMATION_MS)?;
+        Ok(run)
+    }
+
+    /// For a cluster without workloads.
+    pub fn heal_and_form(&mut self, timeout_ms: u64) -> Result<(), Violation> {
+        self.end_faults();
+
+        self.until(timeout_ms, |run| {
             convergence::check_nodes(&run.world, &run.view())
                 .map_err(|detail| Violation { check: Check::Replicas, detail })
-        };
-        run.until(FORMATION_MS, has_formed)?;
-        Ok(run)
+        })
+    }
+
+    /// They are healed in the next step.
+    fn end_faults(&mut self) {
+        for (_, end_ms) in &mut self.faults {
+            *end_ms = 0;
+        }
     }
 
     pub fn view(&self) -> View {
@@ -243,9 +256,7 @@ impl Run {
     }
 
     pub fn heal_and_converge(&mut self, timeout_ms: u64) -> Result<(), Violation> {
-        for (_, end_ms) in &mut self.faults {
-            *end_ms = 0;
-        }
+        self.end_faults();
 
         self.until(timeout_ms, |run| {
             let view = run.view();

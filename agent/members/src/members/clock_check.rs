@@ -17,8 +17,7 @@ use tracing::{info, warn};
 
 use super::voters;
 
-/// The condition of a node whose clock is suspect.
-pub const CLOCK_SUSPECT: &str = "ClockSuspect";
+pub use control::health::CLOCK_SUSPECT;
 
 /// How often the other clocks are read.
 const ROUND_MS: u64 = 10_000;

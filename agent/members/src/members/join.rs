@@ -13,11 +13,12 @@ use agent_cluster::keyring::data_keys::KeyAccess;
 use agent_cluster::keyring::rotation::{self, ROTATION_KEY};
 use agent_cluster::keyring::signing::{self, SignError};
 use agent_cluster::keyring::trust::Trust;
-use agent_cluster::mesh::wire::{JoinRequest, JoinResponse, NO_VOTER_PREFIX};
+use agent_cluster::mesh::wire::{JoinRequest, JoinResponse, NO_VOTER_PREFIX, WITNESS_PREFIX};
 use agent_cluster::store::{self, Attempts, Store, TransactError, TransactionBuilder, read_object};
 use agent_cores::timing;
 use api::network::ClusterNetwork;
 use api::prefix::Ipv4Net;
+use api::skein_v1::obstacles::{ObstacleKind, Operation, QuorumCheck};
 use api::typed::Node;
 use api::{Object, duration, keys};
 use raft_store::{NodeId, Transaction, View};
@@ -25,6 +26,7 @@ use serde_json::json;
 
 use crate::members::node_settings::{self, NodeSettings};
 use control::health::{Health, nodes_with_health};
+use control::obstacles::Voters;
 
 /// The tolerated clock skew between the node that creates a token and the one that checks it.
 const TOKEN_CLOCK_SKEW_S: i64 = 86_400;
@@ -60,6 +62,14 @@ pub enum JoinError {
         "some nodes are too old for 'skein join --no-voter': omit the flag, and use a token from 'skein token create --no-voter'"
     )]
     NoVoterUnsupported,
+    #[error("a witness needs cluster version 8: upgrade the nodes that 'skein cluster status' lists")]
+    WitnessUnsupported,
+    #[error("a witness must vote: omit --no-voter, here and when you create the token")]
+    WitnessWithoutVote,
+    #[error(
+        "an earlier join already registered this machine with another choice of --witness: run 'skein node rm {0}' and create a new token"
+    )]
+    OtherRole(String),
     #[error("invalid node name \"{0}\": use only lowercase letters, digits, '-' and '.'")]
     BadName(String),
     #[error(
@@ -110,12 +120,37 @@ pub(super) fn authority_hash(cluster: &Cluster, view: &View) -> Result<[u8; 32],
     Ok(sha2::Sha256::digest(authority).into())
 }
 
+/// What a node is to the cluster. It is chosen when the node joins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    Ordinary,
+    NoVoter,
+    Witness,
+}
+
+impl Role {
+    /// What precedes the secret in a join request.
+    pub fn prefix(self) -> &'static str {
+        match self {
+            Role::Ordinary => "",
+            Role::NoVoter => NO_VOTER_PREFIX,
+            Role::Witness => WITNESS_PREFIX,
+        }
+    }
+
+    /// The role that a request asks for, and its bare secret.
+    pub fn split(secret: &str) -> (Role, &str) {
+        let strip = |role: Role| Some((role, secret.strip_prefix(role.prefix())?));
+        strip(Role::NoVoter).or_else(|| strip(Role::Witness)).unwrap_or((Role::Ordinary, secret))
+    }
+}
+
 /// Admits a node. Runs only on the leader.
 pub async fn join(keyring: &KeyAccess, request: &JoinRequest) -> Result<JoinResponse, JoinError> {
     let cluster = &keyring.cluster;
-    let non_voter_secret = request.secret.strip_prefix(NO_VOTER_PREFIX);
+    let (requested_role, secret) = Role::split(&request.secret);
     // Only the secret's hash is needed here.
-    let token = Token { ca_hash: [0; 32], secret: non_voter_secret.unwrap_or(&request.secret).into() };
+    let token = Token { ca_hash: [0; 32], secret: secret.into() };
     let view = cluster.store.linearizable_view().await.ok_or(TransactError::NoLeader)?;
     let token_key = format!("{JOIN_TOKEN_PREFIX}{}", token.secret_hash());
     let record = token_record(&view, &token_key).ok_or(JoinError::Token)?;
@@ -124,13 +159,27 @@ pub async fn join(keyring: &KeyAccess, request: &JoinRequest) -> Result<JoinResp
         return Err(JoinError::BadName(request.name.clone()));
     }
 
+    let was_witness = super::witness::is_marked(&view, &request.name);
+    let role = match requested_role {
+        Role::Witness if view.version() < control::features::WITNESSES => {
+            return Err(JoinError::WitnessUnsupported);
+        }
+        Role::Witness if record.no_voter => return Err(JoinError::WitnessWithoutVote),
+        Role::Ordinary if record.no_voter => Role::NoVoter,
+        // A restore keeps the Node objects, but not the members.
+        Role::Ordinary if view.version() >= control::features::WITNESSES && was_witness => Role::Witness,
+        role => role,
+    };
+
     let authority = signing::authority(keyring)?;
     let certificate = signing::sign_for_cluster(&authority, request, cluster)?;
     let hash = pki::key_hash(&pki::certificate_der(&certificate)?)?;
-    let no_voter = record.no_voter || non_voter_secret.is_some();
-    let member = add_member(&cluster.store, cluster.network(), request, hash, (&token_key, no_voter)).await?;
-    if non_voter_secret.is_some() && !member.no_voter {
+    let member = add_member(&cluster.store, cluster.network(), request, hash, (&token_key, role)).await?;
+    if requested_role == Role::NoVoter && !member.no_voter {
         return Err(JoinError::MayVote(member.name));
+    }
+    if member.witness != (role == Role::Witness) {
+        return Err(JoinError::OtherRole(member.name));
     }
 
     let view = cluster.store.view();
@@ -165,7 +214,7 @@ async fn add_member(
     network: &ClusterNetwork,
     request: &JoinRequest,
     hash: [u8; 32],
-    (token, no_voter): (&str, bool),
+    (token, role): (&str, Role),
 ) -> Result<Member, JoinError> {
     let mut attempts = Attempts::default();
     while attempts.next().await.is_some() {
@@ -201,7 +250,8 @@ async fn add_member(
             address: request.address,
             api_port: request.api_port,
             block,
-            no_voter,
+            no_voter: role == Role::NoVoter,
+            witness: role == Role::Witness,
             // Its agent publishes the key once it has the cluster state.
             seal_key: String::new(),
             versions: None,
@@ -250,10 +300,8 @@ pub enum RemoveError {
     Alive(String),
     #[error("node \"{0}\" is the only voter: join a third node before you remove it")]
     OnlyVoter(String),
-    #[error(
-        "without \"{0}\" only {1} of {2} voters would be alive, and the cluster would lose its quorum: bring a failed node back first"
-    )]
-    Quorum(String, usize, usize),
+    #[error("without \"{0}\", {1}. Bring a failed node back first")]
+    Quorum(String, String),
     #[error("{0}")]
     Write(#[from] TransactError),
 }
@@ -267,13 +315,13 @@ pub async fn remove(cluster: &Cluster, name: &str, force: bool) -> Result<(), Re
         let member = members.iter().find(|member| member.name == name);
         let member = member.ok_or_else(|| RemoveError::Unknown(name.into()))?;
 
-        let is_down = |id: NodeId| {
-            let record = members.iter().find(|other| other.node_id() == id);
-            record.is_none_or(|other| is_unreachable(cluster, &view, other))
-        };
-        let voters = view.members().voters.as_slice();
-        check_removable(member, voters, is_down, force)?;
+        let unreachable = members.iter().filter(|other| is_unreachable(cluster, &view, other));
+        let unreachable: BTreeSet<String> = unreachable.map(|other| other.name.clone()).collect();
+        let is_down = unreachable.contains(name);
+        let quorum = Voters::new(&view, &super::voters::members(&view), unreachable).without(name, is_down);
+        check_removable(name, is_down, &quorum, force)?;
 
+        let voters = view.members().voters.as_slice();
         match cluster.store.transact(removal_transaction(&view, member, voters), None).await {
             Ok(revision) => {
                 let _ = cluster.store.view_at_least(revision).await;
@@ -323,30 +371,16 @@ fn is_unreachable(cluster: &Cluster, view: &View, member: &Member) -> bool {
 }
 
 /// The rules of [`remove`]: a live node is removed only by force, and no node is removed if that would lose the quorum.
-fn check_removable(
-    member: &Member,
-    voters: &[NodeId],
-    is_down: impl Fn(NodeId) -> bool,
-    force: bool,
-) -> Result<(), RemoveError> {
-    if !force && !is_down(member.node_id()) {
-        return Err(RemoveError::Alive(member.name.clone()));
+fn check_removable(name: &str, is_down: bool, quorum: &QuorumCheck, force: bool) -> Result<(), RemoveError> {
+    // First, because the advice for a live node is to reset it.
+    match quorum.obstacle().filter(|obstacle| Operation::Removal.is_stopped_by(obstacle.kind)) {
+        Some(obstacle) if obstacle.kind == ObstacleKind::OnlyVoter => {
+            Err(RemoveError::OnlyVoter(name.into()))
+        }
+        Some(obstacle) => Err(RemoveError::Quorum(name.into(), obstacle.message)),
+        None if !force && !is_down => Err(RemoveError::Alive(name.into())),
+        None => Ok(()),
     }
-    if !voters.contains(&member.node_id()) {
-        return Ok(());
-    }
-
-    let remaining: Vec<NodeId> = voters.iter().copied().filter(|id| *id != member.node_id()).collect();
-    if remaining.is_empty() {
-        return Err(RemoveError::OnlyVoter(member.name.clone()));
-    }
-
-    let alive_count = remaining.iter().filter(|id| !is_down(**id)).count();
-    if alive_count * 2 <= remaining.len() {
-        return Err(RemoveError::Quorum(member.name.clone(), alive_count, remaining.len()));
-    }
-
-    Ok(())
 }
 
 /// Keys of a member's record, its block and its Node object.
@@ -376,7 +410,9 @@ pub fn join_transaction(member: &Member, network: &ClusterNetwork, view: &View) 
         node
     };
 
-    join_transaction_with_node(member, &existing_node.unwrap_or_else(create_node))
+    let mut node = existing_node.unwrap_or_else(create_node);
+    super::witness::mark(&mut node, member.witness);
+    join_transaction_with_node(member, &node)
 }
 
 /// Like [`join_transaction`], with the given Node object.
@@ -428,6 +464,7 @@ mod tests {
             api_port: 6443,
             block: u16::from(n) - 1,
             no_voter: false,
+            witness: false,
             seal_key: String::new(),
             versions: None,
         }
@@ -435,13 +472,19 @@ mod tests {
 
     const VOTERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
+    fn remove_b(voters: &str, down: &str, force: bool) -> Result<(), RemoveError> {
+        let names = |letters: &str| letters.chars().map(String::from).collect();
+        let quorum = QuorumCheck::without("b", &names(voters), &names(down), &BTreeSet::new());
+
+        check_removable("b", down.contains('b'), &quorum, force)
+    }
+
     #[test]
     fn dead_and_never_seen_nodes_can_be_removed_and_live_ones_only_by_force() {
-        let is_down = |id: NodeId| id.0 >= 3;
-        assert!(check_removable(&member(3), &VOTERS, is_down, false).is_ok());
-        assert!(check_removable(&member(4), &VOTERS, is_down, false).is_ok());
-        assert!(matches!(check_removable(&member(2), &VOTERS, |_| false, false), Err(RemoveError::Alive(_))));
-        assert!(check_removable(&member(2), &VOTERS, |_| false, true).is_ok());
+        assert!(remove_b("abc", "b", false).is_ok());
+        assert!(remove_b("acd", "bd", false).is_ok());
+        assert!(matches!(remove_b("abc", "", false), Err(RemoveError::Alive(_))));
+        assert!(remove_b("abc", "", true).is_ok());
     }
 
     #[test]
@@ -457,15 +500,10 @@ mod tests {
 
     #[test]
     fn a_removal_that_would_lose_the_quorum_is_rejected() {
-        let one_is_dead = |id: NodeId| id.0 == 3;
-        assert!(matches!(
-            check_removable(&member(2), &VOTERS, one_is_dead, true),
-            Err(RemoveError::Quorum(_, 1, 2))
-        ));
-        assert!(matches!(
-            check_removable(&member(1), &VOTERS[..1], |_| false, true),
-            Err(RemoveError::OnlyVoter(_))
-        ));
+        for force in [false, true] {
+            assert!(matches!(remove_b("abc", "c", force), Err(RemoveError::Quorum(..))));
+            assert!(matches!(remove_b("b", "", force), Err(RemoveError::OnlyVoter(_))));
+        }
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -8,7 +8,7 @@ use agent_cluster::keyring::rotation::{self, RotationError};
 use agent_cluster::keyring::signing;
 use agent_cluster::keyring::{KEYRING_KEY, public_key_from_hex};
 use agent_cluster::mesh::wire::{
-    JoinRequest, JoinResponse, NO_VOTER_PREFIX, Request, Response, RotationOrder,
+    JoinRequest, JoinResponse, NO_VOTER_PREFIX, Request, Response, RotationOrder, WITNESS_PREFIX,
 };
 use agent_cores::timing;
 use raft_store::{Epoch, NodeId, Supported};
@@ -133,6 +133,9 @@ pub async fn admit(keyring: &KeyAccess, request: &JoinRequest, supported: Suppor
     }
     if request.secret.starts_with(NO_VOTER_PREFIX) && version < control::features::RELEASE_0_4 {
         return JoinResponse::Refused(join::JoinError::NoVoterUnsupported.to_string());
+    }
+    if request.secret.starts_with(WITNESS_PREFIX) && version < control::features::WITNESSES {
+        return JoinResponse::Refused(join::JoinError::WitnessUnsupported.to_string());
     }
 
     match send(keyring, Request::Enrol(request.clone())).await {

@@ -58,22 +58,27 @@ pub async fn run(cluster: &Cluster, pings: &Pings) {
 /// A voter that can store writes and reaches the agent of every healthy node. It will have no reason to transfer again.
 async fn better_leader(cluster: &Cluster, silent_nodes: &BTreeSet<NodeId>) -> Option<NodeId> {
     let view = cluster.store.view();
-    let unhealthy = nodes_with_health(&view, |health| health != Health::Healthy);
-
-    let healthy = cluster.roster.all().into_iter().filter(|member| !unhealthy.contains(&member.name));
-    let healthy: Vec<NodeId> = healthy.map(|member| member.node_id()).collect();
     let unable_to_write = super::fitness::unable_to_write(&cluster.store, &view);
     let is_candidate =
         |id: &NodeId| *id != cluster.me() && !silent_nodes.contains(id) && !unable_to_write.contains(id);
     for voter in view.members().voters.iter().copied().filter(is_candidate) {
-        let probes = healthy.iter().filter(|node| **node != voter).map(async |node| {
-            let response = cluster.mesh.request(voter, Request::Find { node: node.0 }).await;
-            matches!(response, Ok(Response::ProbeResult(ProbeResult::Agent)))
-        });
-        if join_all(probes).await.into_iter().all(|reached| reached) {
+        if reaches_every_node(cluster, voter).await {
             return Some(voter);
         }
     }
 
     None
+}
+
+/// Whether another node reaches the agent of every healthy one.
+pub(super) async fn reaches_every_node(cluster: &Cluster, node: NodeId) -> bool {
+    let unhealthy = nodes_with_health(&cluster.store.view(), |health| health != Health::Healthy);
+    let mut others = cluster.roster.all();
+    others.retain(|member| member.node_id() != node && !unhealthy.contains(&member.name));
+
+    let probes = others.iter().map(async |other| {
+        let response = cluster.mesh.request(node, Request::Find { node: other.id }).await;
+        matches!(response, Ok(Response::ProbeResult(ProbeResult::Agent)))
+    });
+    join_all(probes).await.into_iter().all(|reached| reached)
 }

@@ -19,26 +19,30 @@ use agent_cores::voters::SealKeys;
 use agent_cores::voters::planner;
 use agent_cores::voters::planner::{Planner, Situation};
 use api::keys;
+use api::members::DRAIN_ANNOTATION;
 use api::typed::Node;
-use raft_store::autopilot::{Candidate, Next};
+use raft_store::autopilot::{Candidate, Next, wanted_voters};
 use raft_store::{Epoch, NodeId, View};
 use serde_json::Value;
 use tracing::info;
 
 use control::health::{Health, nodes_with_health};
+use control::obstacles;
 
 /// The key of the operator's fixed number of voters. If it is absent, the number is chosen automatically.
 pub const PINNED_COUNT_KEY: &str = "s/voters";
 /// Kubernetes' label of a node's failure zone.
 pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
-/// Set on a Node by `skein node drain`. The node then also stops being a voter.
-pub const DRAIN_ANNOTATION: &str = "skein.dev/drain";
 
 /// Limits how often a constantly changing state is checked.
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs while this node is the leader.
 pub async fn run(keyring: &KeyAccess, epoch: Epoch) {
+    tokio::join!(choose(keyring, epoch), super::witness::step_aside(&keyring.cluster));
+}
+
+async fn choose(keyring: &KeyAccess, epoch: Epoch) {
     let cluster = &keyring.cluster;
     let mut planner = Planner::default();
     let mut keeper = Keeper::default();
@@ -54,8 +58,12 @@ pub async fn run(keyring: &KeyAccess, epoch: Epoch) {
 
     let mut previous_step = Next::Nothing;
     let node_prefix = keys::prefix(Node::KIND, None);
-    let mut prefix_changes =
-        PrefixChanges::watching([MEMBER_PREFIX, keyring::KEYRING_KEY, node_prefix.as_str()]);
+    let mut prefix_changes = PrefixChanges::watching([
+        MEMBER_PREFIX,
+        keyring::KEYRING_KEY,
+        PINNED_COUNT_KEY,
+        node_prefix.as_str(),
+    ]);
     let mut members: Vec<Candidate> = Vec::new();
     let mut holders = SealKeys::new();
 
@@ -123,10 +131,32 @@ pub fn eligible_count(view: &View) -> usize {
     read_members(view).iter().filter(|member| !member.no_voter).count()
 }
 
+/// The members as [`control::obstacles`] sees them.
+pub fn members(view: &View) -> Vec<obstacles::Member> {
+    let describe = |member: Member| obstacles::Member {
+        id: member.node_id(),
+        may_vote: !member.no_voter,
+        name: member.name,
+    };
+    read_members(view).into_iter().map(describe).collect()
+}
+
 /// The members as the core sees them. A stale node stores nothing, so it is replaced like a dead one.
 pub fn candidates(view: &View) -> Vec<Candidate> {
     let dead = nodes_with_health(view, |health| health != Health::Healthy);
-    read_members(view).iter().map(|member| candidate(view, member, &dead)).collect()
+    let members = read_members(view);
+
+    // A witness that is the only voter would lead for good.
+    let has_one_voter = wanted_voters(eligible_count(view), pinned_count(view)) == 1;
+    let describe = |member: &Member| {
+        let candidate = candidate(view, member, &dead);
+        Candidate {
+            avoid_as_voter: candidate.avoid_as_voter || (member.witness && has_one_voter),
+            ..candidate
+        }
+    };
+
+    members.iter().map(describe).collect()
 }
 
 fn candidate(view: &View, member: &Member, dead: &BTreeSet<String>) -> Candidate {

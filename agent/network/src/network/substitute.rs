@@ -116,6 +116,7 @@ async fn is_abandoned(cluster: &Cluster, ingress: &IngressState, address: Ipv4Ad
 async fn can_replace(cluster: &Cluster, ingress: &IngressState, holder: &str) -> bool {
     let Some(holder) = cluster.roster.by_name(holder) else { return false };
     is_listening(ingress)
+        && !cluster.identity.member.witness
         && cluster.suspects().contains(&holder.node_id())
         && kernel_responds(SocketAddr::new(holder.address.ip(), holder.api_port)).await
 }

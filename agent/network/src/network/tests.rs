@@ -22,6 +22,7 @@ fn member(number: u8) -> Member {
         api_port: 6443,
         block: number.into(),
         no_voter: false,
+        witness: false,
         seal_key: String::new(),
         versions: None,
     }

@@ -1,5 +1,6 @@
 //! Replicated volumes as the API shows them, and what an update of their PersistentVolume keeps.
 
+use agent_cluster::identity::roster;
 use agent_cluster::store::{self, list_shared};
 use api::Object;
 use api::replication::{self, FINALIZER, NodeState, RECORD_ANNOTATION, Record};
@@ -18,7 +19,11 @@ pub fn list(view: &View) -> Vec<ReplicatedVolume> {
 pub fn describe(view: &View, volume: &Object) -> Option<ReplicatedVolume> {
     let description =
         ReplicatedVolume::new(volume.name(), Record::of(volume)?, |node| node_state(view, node));
-    Some(ReplicatedVolume { claim: bound_claim(view, volume), usage: VolumeUsage::of(volume), ..description })
+    let mut removed_nodes = description.down_nodes.clone();
+    removed_nodes.retain(|node| view.get(roster::key(node).as_bytes()).is_none());
+
+    let claim = bound_claim(view, volume);
+    Some(ReplicatedVolume { claim, usage: VolumeUsage::of(volume), removed_nodes, ..description })
 }
 
 pub fn node_state(view: &View, name: &str) -> NodeState {

@@ -1,12 +1,11 @@
 //! Decides whether a drill may start, and describes its effects. Performs no I/O.
 
-use std::collections::BTreeSet;
-
 use agent_cluster::identity::roster::{self, Member};
 use agent_cluster::store::TransactError;
 use agent_objects::objects::{no_leader, write_error};
 use api::errors::ApiError;
-use api::skein_v1::{DrillKind, DrillRequest, MAX_DRILL_SECONDS, QuorumCheck};
+use api::skein_v1::obstacles::{Obstacle, Operation};
+use api::skein_v1::{DrillKind, DrillRequest, MAX_DRILL_SECONDS};
 use control::features;
 use control::fencing::LEASE_SECONDS;
 use raft_store::View;
@@ -85,9 +84,9 @@ pub fn check(view: &View, request: &DrillRequest) -> Result<Member, DrillError> 
 /// The cluster as a drill's node finds it.
 #[derive(Debug, Default)]
 pub struct ClusterState {
-    pub voters: BTreeSet<String>,
-    /// The nodes that do not respond, cannot store writes, are in a drill or are rebooting.
-    pub unavailable: BTreeSet<String>,
+    /// How many voters would remain.
+    pub voter_summary: String,
+    pub obstacles: Vec<Obstacle>,
     pub is_leader: bool,
     pub pods: usize,
     /// The pods that hold a lease.
@@ -102,12 +101,13 @@ pub struct Admitted {
 }
 
 pub fn admit(request: &DrillRequest, state: &ClusterState) -> Result<Admitted, DrillError> {
-    let QuorumCheck { holds, summary: voter_summary } =
-        QuorumCheck::without(&request.node, &state.voters, &state.unavailable);
+    let voter_summary = &state.voter_summary;
+    let (refusals, warnings): (Vec<_>, Vec<_>) =
+        state.obstacles.iter().partition(|obstacle| Operation::Drill.is_stopped_by(obstacle.kind));
 
-    let loses_quorum = !holds;
+    let loses_quorum = !refusals.is_empty();
     if loses_quorum && !request.force {
-        return Err(DrillError::Quorum(voter_summary));
+        return Err(DrillError::Quorum(voter_summary.clone()));
     }
 
     let mut effects = vec![node_effect(request, state.pods)];
@@ -124,6 +124,7 @@ pub fn admit(request: &DrillRequest, state: &ClusterState) -> Result<Admitted, D
         effects.push(format!("The cluster keeps its quorum: {voter_summary}."));
     }
 
+    effects.extend(warnings.iter().map(|warning| format!("Warning: {}.", warning.message)));
     Ok(Admitted { loses_quorum, effects })
 }
 
@@ -164,40 +165,39 @@ fn pod_effects(kind: DrillKind, fenced_pods: usize) -> Vec<String> {
 mod tests {
     use super::*;
     use agent_cluster::store::testing;
+    use api::skein_v1::obstacles::ObstacleKind;
 
     fn request(kind: DrillKind, node: &str, force: bool) -> DrillRequest {
         DrillRequest { kind, node: node.into(), seconds: 30, force, dry_run: false }
     }
 
-    fn situation(voters: &str, unavailable: &str) -> ClusterState {
-        let names = |text: &str| text.chars().map(String::from).collect();
-        ClusterState { voters: names(voters), unavailable: names(unavailable), ..ClusterState::default() }
-    }
-
-    #[test]
-    fn drill_that_loses_the_quorum_needs_force() {
-        for (voters, unavailable, node, loses_quorum) in [
-            ("a", "", "a", true),
-            ("a", "", "x", false),
-            ("abc", "", "a", false),
-            ("abc", "xy", "a", false),
-            ("abc", "a", "a", false),
-            ("abc", "b", "a", true),
-            ("abc", "b", "x", false),
-            ("abcd", "b", "a", true),
-            ("abcde", "b", "a", false),
-            ("abcde", "bc", "a", true),
-        ] {
-            let admit =
-                |force| admit(&request(DrillKind::Kill, node, force), &situation(voters, unavailable));
-            assert_eq!(admit(false).is_err(), loses_quorum, "{voters} {unavailable} {node}");
-            assert_eq!(admit(true).unwrap().loses_quorum, loses_quorum);
+    fn finding(kind: ObstacleKind) -> ClusterState {
+        ClusterState {
+            obstacles: vec![Obstacle::new(kind, "", "it is risky".into())],
+            ..ClusterState::default()
         }
     }
 
     #[test]
+    fn drill_that_loses_the_quorum_needs_force() {
+        for kind in [ObstacleKind::OnlyVoter, ObstacleKind::Quorum, ObstacleKind::Links] {
+            let admit = |force| admit(&request(DrillKind::Kill, "a", force), &finding(kind));
+            assert!(admit(false).is_err() && admit(true).unwrap().loses_quorum, "{kind:?}");
+        }
+    }
+
+    #[test]
+    fn other_obstacles_are_only_announced() {
+        let admitted =
+            admit(&request(DrillKind::Kill, "a", false), &finding(ObstacleKind::LastReplica)).unwrap();
+
+        assert!(!admitted.loses_quorum);
+        assert_eq!(admitted.effects.last().unwrap(), "Warning: it is risky.");
+    }
+
+    #[test]
     fn stopping_an_agent_announces_that_fenced_pods_are_frozen() {
-        let situation = ClusterState { fenced_pods: 2, ..situation("abc", "") };
+        let situation = ClusterState { fenced_pods: 2, ..ClusterState::default() };
         let effects = admit(&request(DrillKind::StopAgent, "a", false), &situation).unwrap().effects;
         assert!(effects.join(" ").contains("fenced pods (2) are frozen"), "{effects:?}");
     }

@@ -8,13 +8,14 @@ use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent_cluster::cluster::Cluster;
 use agent_cluster::mesh::wire::Response;
 use agent_cluster::store::{Attempts, TransactError};
 use agent_cluster::{clock, restart};
 use agent_cores::timing;
 use agent_pods::pods::processes;
+use api::skein_v1::obstacles::Operation;
 use api::skein_v1::{DRILL_DELAY, Drill, DrillKind, DrillRequest, DrillResponse};
+use control::obstacles::{NodeObservations, Survey};
 use netfabric::Protocol;
 use netfabric::drill::{Isolation, StopToken};
 use raft_store::View;
@@ -23,8 +24,8 @@ use tracing::{debug, info, warn};
 
 use super::admission::{self, ClusterState, DrillError};
 use super::records::{self, Record};
-use super::{Drills, StartRequest, local, unavailable_nodes};
-use crate::reboot_record;
+use super::{Drills, StartRequest, local};
+use crate::obstacles;
 
 fn node_error(error: impl ToString) -> DrillError {
     DrillError::Node(error.to_string())
@@ -92,7 +93,7 @@ impl Drills {
             let view = self.cluster.store.linearizable_view().await.ok_or_else(DrillError::no_leader)?;
             admission::check(&view, request)?;
 
-            let verdict = admission::admit(request, &self.cluster_state(&view).await)?;
+            let verdict = admission::admit(request, &self.cluster_state(&view).await?)?;
             let drill = Drill {
                 id: id.clone(),
                 kind,
@@ -114,23 +115,22 @@ impl Drills {
         }
     }
 
-    async fn cluster_state(&self, view: &View) -> ClusterState {
-        let Cluster { mesh, store, .. } = &*self.cluster;
-        let me = self.cluster.me();
+    async fn cluster_state(&self, view: &View) -> Result<ClusterState, DrillError> {
+        let cluster = &self.cluster;
+        let node = cluster.name().to_owned();
+        let question = move |survey: &Survey<'_>| {
+            (survey.quorum(&node), survey.obstacles(&node, &NodeObservations::default()))
+        };
+        let answer = obstacles::ask(cluster, &self.pings, view, Operation::Drill, question).await;
+        let (quorum, obstacles) = answer.map_err(node_error)?;
 
-        let mut unavailable = unavailable_nodes(&self.cluster, &self.pings, view).await;
-        if let Some(reboot) = reboot_record::Record::of(view) {
-            unavailable.extend(reboot.run.ordered().map(|order| order.node.clone()));
-        }
-
-        let voters = &view.members().voters;
-        ClusterState {
-            voters: voters.iter().map(|id| mesh.name_of(*id)).collect(),
-            unavailable,
-            is_leader: store.leader() == Some(me),
+        Ok(ClusterState {
+            voter_summary: quorum.summary,
+            obstacles,
+            is_leader: cluster.store.leader() == Some(cluster.me()),
             pods: self.runtime.pods().await.iter().filter(|pod| !pod.released).count(),
             fenced_pods: self.runtime.deadlines().len(),
-        }
+        })
     }
 
     /// The drill takes effect after [`DRILL_DELAY`], in which the response and the audit entry are written.

@@ -1,6 +1,6 @@
 //! The failover check: what would happen if a node died now.
 //!
-//! Adds the quorum and the data to the prediction of [`control::forecast`]. It works on a snapshot in the blocking
+//! Adds the node's obstacles to the prediction of [`control::forecast`]. It works on a snapshot in the blocking
 //! pool, one check at a time, so the API and the controllers are not delayed.
 
 mod memory;
@@ -15,17 +15,20 @@ use agent_disks::images::copies::report::{self, LastCopies};
 use agent_disks::images::copies::survey::Survey;
 use agent_members::members::eviction_pause;
 use agent_members::members::fitness::unable_to_write;
-use agent_storage::backups::settings::Settings;
+use agent_members::members::probe::Pings;
 use api::errors::ApiError;
+use api::skein_v1::obstacles::{Obstacle, ObstacleKind, Operation, QuorumCheck};
 use api::skein_v1::{FailoverCheck, NodeForecast, QuorumForecast};
 use api::typed::Node;
 use control::Now;
 use control::forecast::Forecaster;
 use control::health::{Health, nodes_with_health};
-use raft_store::{Members, NodeId};
+use control::obstacles::NodeObservations;
+use raft_store::NodeId;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::Monitor;
+use crate::obstacles;
 
 /// A check takes a core and a copy of the state.
 static CHECK_SLOT: Semaphore = Semaphore::const_new(1);
@@ -33,6 +36,7 @@ static CHECK_SLOT: Semaphore = Semaphore::const_new(1);
 /// Checks the named nodes, or all if there are none. Uses the local state if there is no quorum.
 pub async fn check(
     images: &Images,
+    pings: &Pings,
     monitor: &Monitor,
     names: &BTreeSet<&str>,
 ) -> Result<FailoverCheck, ApiError> {
@@ -52,7 +56,6 @@ pub async fn check(
     let unavailable = &cluster.suspects() | &unable_to_write(&cluster.store, &view);
     let up_nodes = members.iter().filter(|member| !down_nodes.contains(&member.name)).map(Member::node_id);
     let up_nodes: BTreeSet<NodeId> = up_nodes.filter(|id| !unavailable.contains(id)).collect();
-    let backups = Settings::from_view(&view).ok();
 
     let start_failure = |member: &Member| {
         let node = store::get(&view, Node::KIND, "", &member.name)?;
@@ -70,7 +73,8 @@ pub async fn check(
     let is_measured = usage.len() == reachable.len();
 
     members.retain(|member| names.is_empty() || names.contains(member.name.as_str()));
-    let survey = Survey::of(images, view.clone()).await;
+    let (image_survey, observations) =
+        tokio::join!(Survey::of(images, view.clone()), obstacles::observe(cluster, pings, &view));
     let now = Now { millis: clock::millis(), wall: clock::agreed() };
 
     let network = *cluster.network();
@@ -79,23 +83,18 @@ pub async fn check(
         let _permit = permit;
         let mut forecaster = Forecaster::new(view.clone(), now, network, eviction_pause::is_on(&view));
         let memory = is_measured.then(|| memory::Usage::of(&view, &usage));
-        let predict = |member: Member| {
-            let LastCopies { mut images, unconfirmed_images, volumes, .. } =
-                report::last_copies(&survey, &member.name);
-            images.extend(unconfirmed_images);
+        let survey = obstacles::survey(Operation::Failure, &view, observations);
 
-            let quorum = quorum(view.members(), &up_nodes, member.node_id());
-            let hosted_backups =
-                backups.as_ref().filter(|settings| settings.node.as_ref() == Some(&member.name));
-            forecaster.predict(NodeForecast {
-                backup_repository: hosted_backups.map(|settings| settings.location.clone()),
-                memory: memory.as_ref().and_then(|memory| memory.without(&member.name)),
-                node: member.name,
-                quorum,
-                volumes,
-                images,
-                ..Default::default()
-            })
+        let predict = |Member { name, .. }: Member| {
+            let own = NodeObservations {
+                last_images: report::last_images(&image_survey, &name),
+                package_work: None,
+            };
+            let memory = memory.as_ref().and_then(|memory| memory.without(&name));
+
+            let partial =
+                partial_forecast(name.clone(), &survey.quorum(&name), &survey.obstacles(&name, &own));
+            forecaster.predict(NodeForecast { memory, ..partial })
         };
 
         // Stops when the client has gone.
@@ -107,31 +106,20 @@ pub async fn check(
     Ok(FailoverCheck { is_current, nodes, start_failures })
 }
 
-/// While the voters change, both the old and the new ones need a majority.
-fn quorum(members: &Members, up_nodes: &BTreeSet<NodeId>, failed_node: NodeId) -> QuorumForecast {
-    let remaining =
-        |voters: &[NodeId]| voters.iter().filter(|id| **id != failed_node && up_nodes.contains(id)).count();
-    let has_majority = |voters: &[NodeId]| voters.is_empty() || 2 * remaining(voters) > voters.len();
-    QuorumForecast {
-        holds: has_majority(&members.voters) && has_majority(&members.voters_outgoing),
-        voters: members.voters.len(),
-        remaining: remaining(&members.voters),
-    }
-}
+/// A forecast with the node's quorum and data.
+fn partial_forecast(node: String, quorum: &QuorumCheck, obstacles: &[Obstacle]) -> NodeForecast {
+    let subject_of = |kind| {
+        obstacles.iter().find(|obstacle| obstacle.kind == kind).map(|obstacle| obstacle.subject.clone())
+    };
+    let LastCopies { images, unconfirmed_images, volumes, .. } = LastCopies::among(obstacles);
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_quorum_needs_a_majority_of_the_old_and_the_new_voters() {
-        let holds = |voters: &[u64], outgoing: &[u64], up: &[u64]| {
-            let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
-            let members =
-                Members { voters: ids(voters), voters_outgoing: ids(outgoing), ..Members::default() };
-            quorum(&members, &ids(up).into_iter().collect(), NodeId(1)).holds
-        };
-        assert!(holds(&[1, 2, 3], &[], &[1, 2, 3]) && holds(&[2], &[], &[1, 2]));
-        assert!(!holds(&[1, 2, 3], &[], &[1, 2]) && !holds(&[1, 2, 3], &[1], &[1, 2, 3]));
+    NodeForecast {
+        node,
+        quorum: QuorumForecast { holds: quorum.holds, voters: quorum.voters, remaining: quorum.remaining },
+        broken_links: subject_of(ObstacleKind::Links),
+        volumes,
+        images: [images, unconfirmed_images].concat(),
+        backup_repository: subject_of(ObstacleKind::BackupDirectory),
+        ..Default::default()
     }
 }

@@ -201,6 +201,7 @@ fn has_replacing_controller(pod: &Object) -> bool {
 fn is_schedulable(node: &Object) -> bool {
     is_condition_true(node, "Ready")
         && !Node::of(node).spec().unschedulable()
+        && !api::members::is_witness(node)
         && api::fitness::start_failure(node).is_none()
 }
 

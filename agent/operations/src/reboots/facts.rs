@@ -1,9 +1,11 @@
-//! What is known about a node that is to reboot, and the rules for what must wait. Performs no I/O.
+//! What is known about a node that is to reboot, and which of its obstacles hold up each step. Performs no I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use agent_cluster::mesh::wire::BootReport;
 use api::skein_v1::RebootOptions;
+use api::skein_v1::obstacles::{Obstacle, ObstacleKind};
+use control::obstacles::{NodePod, Replicas, Tie};
 
 use crate::reboot_record::Baseline;
 
@@ -18,48 +20,13 @@ pub struct NodeFacts {
     pub is_cordoned: bool,
     /// How long it forwards the open connections of a load balancer address that has left it.
     pub handover_ms: u64,
-    /// The count of the voters, if too few would remain without it.
-    pub quorum_loss: Option<String>,
     /// Another node can take its vote during the drain.
     pub has_successor: bool,
-    /// Running operations that a reboot would disturb, and exhausted disruption budgets. No option overrides them.
-    pub delays: Vec<String>,
-    /// The other nodes that are unhealthy.
-    pub unhealthy_nodes: BTreeSet<String>,
-    /// The unhealthy volumes that have a copy on it, each with its description.
-    pub unhealthy_volumes: BTreeMap<String, String>,
+    pub obstacles: Vec<Obstacle>,
     /// Its pods that have not ended.
-    pub pods: Vec<PodFacts>,
+    pub pods: Vec<NodePod>,
     /// The workloads of all nodes, by `KIND NAMESPACE/NAME`.
     pub workloads: BTreeMap<String, Replicas>,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PodFacts {
-    pub namespace: String,
-    pub name: String,
-    pub workload: String,
-    pub is_ready: bool,
-    pub is_terminating: bool,
-    /// Why it is not evicted. The node's shutdown stops it instead.
-    pub tie: Option<Tie>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Tie {
-    DaemonSet,
-    LocalData,
-    NoController,
-    NoOtherNode,
-    /// It asks to wait for its node, or tolerates the cordon, so that its replacement might return at once.
-    Requested,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Replicas {
-    pub desired: usize,
-    pub ready: usize,
-    pub unschedulable: usize,
 }
 
 impl NodeFacts {
@@ -70,7 +37,7 @@ impl NodeFacts {
         Baseline {
             was_cordoned: self.is_cordoned,
             ready_pods: ready_pods.take(MAX_BASELINE_ENTRIES).collect(),
-            faults: self.faults().map(|(subject, _)| subject).take(MAX_BASELINE_ENTRIES).collect(),
+            faults: self.faults().map(|fault| fault.subject.clone()).take(MAX_BASELINE_ENTRIES).collect(),
         }
     }
 
@@ -78,30 +45,44 @@ impl NodeFacts {
         self.workloads.get(workload).copied().unwrap_or_default()
     }
 
-    /// The subject and the description of each.
-    fn faults(&self) -> impl Iterator<Item = (String, String)> {
-        let nodes = self
-            .unhealthy_nodes
-            .iter()
-            .map(|name| (format!("node/{name}"), format!("{name} is not healthy")));
-        nodes.chain(self.unhealthy_volumes.clone())
+    fn obstacles_of(&self, is_wanted: impl Fn(ObstacleKind) -> bool) -> impl Iterator<Item = &Obstacle> {
+        self.obstacles.iter().filter(move |obstacle| is_wanted(obstacle.kind))
+    }
+
+    /// What `--allow-degraded` accepts if it exists when the drain begins.
+    fn faults(&self) -> impl Iterator<Item = &Obstacle> {
+        self.obstacles_of(is_fault)
+    }
+
+    /// The obstacles that are neither faults nor concern the quorum.
+    fn delays(&self, options: RebootOptions) -> impl Iterator<Item = &Obstacle> {
+        self.obstacles_of(move |kind| {
+            let is_accepted = kind == ObstacleKind::LastReplica && options.allow_degraded;
+            !(is_fault(kind) || kind.ends_quorum() || is_accepted)
+        })
+    }
+
+    fn quorum_loss(&self) -> Option<&Obstacle> {
+        self.obstacles_of(ObstacleKind::ends_quorum).next()
     }
 
     pub fn new_fault(&self, baseline: &Baseline) -> Option<String> {
         self.faults()
-            .find(|(subject, _)| !baseline.faults.contains(subject))
-            .map(|(_, description)| description)
+            .find(|fault| !baseline.faults.contains(&fault.subject))
+            .map(|fault| fault.message.clone())
     }
 
     pub fn quorum_obstacle(&self, options: RebootOptions) -> Option<String> {
-        let summary = self.quorum_loss.as_ref()?;
-        (!options.allow_quorum_loss).then(|| format!("the cluster would lose its quorum: {summary}"))
+        let loss = self.quorum_loss()?;
+        (!options.allow_quorum_loss).then(|| loss.message.clone())
     }
 
     /// Why no pod may be evicted now.
     pub fn drain_obstacle(&self, options: RebootOptions, baseline: &Baseline) -> Option<String> {
         let quorum = if self.has_successor { None } else { self.quorum_obstacle(options) };
-        quorum.or_else(|| self.new_fault(baseline)).or_else(|| self.delays.first().cloned())
+        let delay = || self.delays(options).next().map(|delay| delay.message.clone());
+
+        quorum.or_else(|| self.new_fault(baseline)).or_else(delay)
     }
 
     /// Why the node may not go down now.
@@ -129,37 +110,24 @@ impl NodeFacts {
         baseline.ready_pods.keys().find_map(|workload| self.shortage(workload, baseline))
     }
 
-    pub fn leaving_pods(&self) -> impl Iterator<Item = &PodFacts> {
+    pub fn leaving_pods(&self) -> impl Iterator<Item = &NodePod> {
         self.pods.iter().filter(|pod| pod.tie.is_none())
     }
 
-    /// Why a pod may not be evicted now. This protects workloads that have no disruption budget.
-    pub fn eviction_obstacle(
-        &self,
-        pod: &PodFacts,
-        options: RebootOptions,
-        baseline: &Baseline,
-    ) -> Option<String> {
-        let PodFacts { namespace, name, workload, .. } = pod;
+    /// Why a pod may not be evicted now. Its workload loses one ready pod at a time.
+    pub fn eviction_obstacle(&self, pod: &NodePod, baseline: &Baseline) -> Option<String> {
         if pod.is_terminating {
-            return Some(format!("pod {namespace}/{name} is terminating"));
+            Some(format!("pod {}/{} is terminating", pod.namespace, pod.name))
+        } else if pod.is_ready {
+            self.shortage(&pod.workload, baseline)
+        } else {
+            None
         }
-        if !pod.is_ready {
-            return None;
-        }
-        if let Some(shortage) = self.shortage(workload, baseline) {
-            return Some(shortage);
-        }
-
-        let replicas = self.replicas(workload);
-        let is_last = replicas.ready == 1 && replicas.desired > 1;
-        (is_last && !options.allow_degraded)
-            .then(|| format!("pod {namespace}/{name} is the last ready one of {workload}"))
     }
 
     /// The pods that are down for the whole reboot, each with the reason.
     pub fn outages(&self) -> Vec<String> {
-        let describe = |pod: &PodFacts| {
+        let describe = |pod: &NodePod| {
             let reason = match pod.tie? {
                 Tie::DaemonSet => return None,
                 Tie::LocalData => "its data is on this node",
@@ -177,28 +145,35 @@ impl NodeFacts {
     pub fn notes(&self, options: RebootOptions) -> Vec<String> {
         let mut notes = self.outages();
         for pod in self.leaving_pods().filter(|pod| pod.is_ready && self.replicas(&pod.workload).ready == 1) {
-            notes.push(match self.eviction_obstacle(pod, options, &Baseline::default()) {
-                Some(obstacle) => format!("the reboot waits while {obstacle}"),
-                None => format!(
-                    "pod {}/{} is down while it moves: it has no other ready replica",
-                    pod.namespace, pod.name
-                ),
-            });
+            if self.delays(options).all(|delay| delay.subject != pod.workload) {
+                let NodePod { namespace, name, .. } = pod;
+                notes.push(format!(
+                    "pod {namespace}/{name} is down while it moves: it has no other ready replica"
+                ));
+            }
         }
 
-        if let Some(summary) = &self.quorum_loss
-            && !self.has_successor
+        if let Some(loss) = self.quorum_loss()
+            && self.is_quorum_loss_lasting()
         {
-            notes.push(format!("THE CLUSTER LOSES ITS QUORUM: {summary}"));
+            notes.push(format!("THE CLUSTER LOSES ITS QUORUM: {}", loss.subject));
         }
         if self.is_cordoned {
             notes.push("it is cordoned, and stays so".into());
         }
 
         let verb = if options.allow_degraded { "proceeds although" } else { "waits while" };
-        notes.extend(self.faults().map(|(_, description)| format!("the reboot {verb} {description}")));
-        notes.extend(self.delays.iter().map(|delay| format!("the reboot waits while {delay}")));
+        notes.extend(self.faults().map(|fault| format!("the reboot {verb} {}", fault.message)));
+        notes.extend(self.delays(options).map(|delay| format!("the reboot waits while {}", delay.message)));
         notes
+    }
+
+    /// It ends if another node takes the vote, and probably with the upgrade of another voter.
+    fn is_quorum_loss_lasting(&self) -> bool {
+        let is_upgrading = self.obstacles.iter().any(|obstacle| obstacle.kind == ObstacleKind::Upgrade);
+        let is_only_voter = self.obstacles.iter().any(|obstacle| obstacle.kind == ObstacleKind::OnlyVoter);
+
+        !self.has_successor && (is_only_voter || !is_upgrading)
     }
 
     /// Why a request is refused at once: waiting is unlikely to help.
@@ -209,17 +184,21 @@ impl NodeFacts {
 
         let mut reasons = Vec::from_iter(report.failure.clone());
         if let Some(obstacle) = self.quorum_obstacle(options)
-            && !self.has_successor
+            && self.is_quorum_loss_lasting()
         {
             reasons.push(format!("{obstacle}. To accept that, add --allow-quorum-loss"));
         }
-        if let Some(name) = self.unhealthy_nodes.first()
+        if let Some(Obstacle { subject, message, .. }) =
+            self.obstacles_of(|kind| kind == ObstacleKind::UnhealthyNode).next()
             && !options.allow_degraded
         {
-            reasons
-                .push(format!("{name} is not healthy: see 'skein why node/{name}', or add --allow-degraded"));
+            reasons.push(format!("{message}: see 'skein why {subject}', or add --allow-degraded"));
         }
 
         (!reasons.is_empty()).then(|| reasons.join("\n  "))
     }
+}
+
+fn is_fault(kind: ObstacleKind) -> bool {
+    matches!(kind, ObstacleKind::UnhealthyNode | ObstacleKind::UnhealthyVolume)
 }

@@ -9,16 +9,17 @@ use agent_cluster::events::Report;
 use agent_cluster::mesh::wire::{Request, Response};
 use agent_cluster::store::{self, TransactionBuilder};
 use agent_members::members::probe::Pings;
-use agent_members::members::voters::DRAIN_ANNOTATION;
 use agent_objects::objects::Objects;
+use api::members::DRAIN_ANNOTATION;
 use api::skein_v1::{RebootOptions, RebootState};
 use api::typed::{Node, Pod};
 use api::{Object, keys};
+use control::obstacles::NodePod;
 use jiff::Timestamp;
 use raft_store::{Epoch, View};
 use tracing::debug;
 
-use super::facts::{NodeFacts, PodFacts};
+use super::facts::NodeFacts;
 use super::planner::{self, Action, Cordon, Input, Notice, Plan, Planner};
 use super::{machine, nodes_in_order, put_record, survey};
 use crate::monitor::history;
@@ -102,7 +103,7 @@ impl Driver<'_> {
             return;
         }
 
-        let Some(mut facts) = survey::facts(cluster, self.pings, &view, vec![current.node.clone()]).await
+        let Ok(mut facts) = survey::facts(cluster, self.pings, &view, vec![current.node.clone()]).await
         else {
             return;
         };
@@ -164,7 +165,7 @@ impl Driver<'_> {
     }
 
     /// Evicts those pods that would be recreated. Returns the first failure.
-    async fn evict(&self, view: &View, pods: &[PodFacts]) -> Option<String> {
+    async fn evict(&self, view: &View, pods: &[NodePod]) -> Option<String> {
         let pods: Vec<Object> =
             pods.iter().filter_map(|pod| store::get(view, Pod::KIND, &pod.namespace, &pod.name)).collect();
         let obstacles = match self

@@ -15,14 +15,16 @@ use agent_cluster::cluster::Cluster;
 use agent_cluster::config::Config;
 use agent_cluster::mesh::wire::{BootReport, Response};
 use agent_members::members::probe::Pings;
+use api::skein_v1::obstacles::Operation;
+use control::obstacles::Survey;
 use images::files;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 use tokio::sync::Mutex;
 use tracing::warn;
 
-use super::survey::Voters;
 use crate::drills;
+use crate::obstacles::{self, package_work};
 use crate::reboot_record::Record;
 
 /// The kernel gives the machine's own PID namespace this fixed number.
@@ -48,8 +50,8 @@ enum MachineError {
     Requirement(String),
     #[error("no quorum has confirmed an order for its current boot")]
     NotOrdered,
-    #[error("it finds that the cluster would lose its quorum: {0}")]
-    Quorum(String),
+    #[error("it finds that {0}")]
+    Obstacle(String),
     #[error("it cannot save the order: {0}")]
     Save(#[from] io::Error),
 }
@@ -201,10 +203,17 @@ async fn accept(cluster: &Cluster, pings: &Pings, ordered_boot: &str) -> Result<
     }
 
     // The request may have been delayed since the leader's check.
-    if !record.run.options.allow_quorum_loss
-        && let Some(summary) = Voters::probe(cluster, pings, &view).await.quorum_loss(cluster.name())
-    {
-        return Err(MachineError::Quorum(summary));
+    if !record.run.options.allow_quorum_loss {
+        let name = cluster.name().to_owned();
+        let quorum_loss = move |survey: &Survey<'_>| survey.quorum(&name).obstacle();
+        let loss = obstacles::ask(cluster, pings, &view, Operation::Reboot, quorum_loss).await;
+
+        if let Some(loss) = loss.map_err(|_| MachineError::NotOrdered)? {
+            return Err(MachineError::Obstacle(loss.message));
+        }
+    }
+    if let Some(work) = package_work::find().await {
+        return Err(MachineError::Obstacle(work));
     }
 
     warn!(boot_id, initiator = record.run.initiator(), "rebooting this node");
@@ -223,6 +232,11 @@ async fn execute(mut command: Command, order: AcceptedOrder, path: PathBuf) {
         Err(error) => error.to_string(),
     };
     warn!(reason, "the reboot command failed");
+
+    // From systemd 257 on, an inhibitor that has just been taken fails the command. The leader repeats its order.
+    if package_work::find().await.is_some() && std::fs::remove_file(&path).is_ok() {
+        return;
+    }
 
     let failure = Some(format!("its reboot command failed: {reason}"));
     if let Err(error) = files::write_json(&path, &AcceptedOrder { failure, ..order }) {

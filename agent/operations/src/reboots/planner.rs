@@ -12,9 +12,10 @@ use std::collections::BTreeSet;
 
 use agent_cluster::mesh::wire::BootReport;
 use api::skein_v1::{NodeReboot, RebootOptions, RebootRun, RebootState, RebootStep};
+use control::obstacles::NodePod;
 use jiff::Timestamp;
 
-use super::facts::{NodeFacts, PodFacts};
+use super::facts::NodeFacts;
 use crate::reboot_record::{Baseline, Record};
 
 /// How long a drained node must be free to go. Its vote, addresses and volumes move in this time.
@@ -60,7 +61,7 @@ pub struct Notice {
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Action {
-    Evict(Vec<PodFacts>),
+    Evict(Vec<NodePod>),
     Reboot { boot_id: String },
 }
 
@@ -278,7 +279,7 @@ fn drain(Record { run, baseline, .. }: &Record, node: &NodeFacts, input: &Input)
     let mut evictions = Vec::new();
     let mut first_obstacle = None;
     for pod in node.leaving_pods() {
-        if let Some(obstacle) = node.eviction_obstacle(pod, run.options, baseline) {
+        if let Some(obstacle) = node.eviction_obstacle(pod, baseline) {
             first_obstacle.get_or_insert(obstacle);
         } else if !pod.is_ready || disrupted_workloads.insert(&pod.workload) {
             evictions.push(pod.clone());

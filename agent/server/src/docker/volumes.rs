@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use agent_cluster::clock;
 use agent_cluster::store::{get_shared, list_shared};
+use agent_members::members::witness;
 use agent_objects::objects::unused_claims::Deletion;
 use agent_objects::objects::users::{Graph, dependents};
 use agent_objects::objects::{Target, WriteOptions, replicated, state_conflict};
@@ -247,7 +248,7 @@ pub async fn provide_directory(cx: Context<'_>, view: &View, name: &str) -> Resu
     let claim = find(cx, view, name)?;
     let target = Target::of(CLAIM, &claim);
 
-    if needs_directory(view, &claim) {
+    if needs_directory(view, &claim) && !witness::is_marked(view, node) {
         let place = |current: &Object| {
             let mut placed_claim = current.clone();
             if current.uid() == claim.uid() && needs_directory(view, current) {

@@ -141,6 +141,7 @@ fn is_periodic(request: &Request) -> bool {
             | Request::BlockChecksums { .. }
             | Request::Clocks
             | Request::ReportBoot { .. }
+            | Request::PackageWork
             | Request::Progress { .. }
             | Request::ConfirmLeases
             | Request::Report(_)
@@ -265,6 +266,9 @@ async fn handle(
         Request::StopDrill { id } => peers.drills.handle_stop(&id).await,
         Request::ReportBoot { run_id, checks_requirement } => {
             Response::Boot(machine::report(&cluster.config, &run_id, checks_requirement).await)
+        }
+        Request::PackageWork => {
+            Response::PackageWork(agent_operations::obstacles::package_work::find().await)
         }
         Request::Reboot { boot_id } => machine::reboot(cluster, &peers.pings, &boot_id).await,
         Request::CopyVolume { id, volume } => {
@@ -472,6 +476,7 @@ mod tests {
             api_port: 6443,
             block: 0,
             no_voter: false,
+            witness: false,
             seal_key: String::new(),
             versions: None,
         }

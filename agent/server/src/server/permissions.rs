@@ -214,7 +214,7 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
             skein("get", "cluster/status")
         }
         // The result names pods, volumes and images of all namespaces.
-        Endpoint::Failover => {
+        Endpoint::Failover | Endpoint::Obstacles(_) => {
             return vec![
                 skein("get", "cluster/status"),
                 skein("list", "images"),

@@ -137,7 +137,8 @@ async fn dispatch(
         Endpoint::History => http::reply(200, &history::entries(&cluster.store.view())),
         Endpoint::Failover => http::reply(
             200,
-            &failover::check(&server.images, &server.monitor, &query.all("node").collect()).await?,
+            &failover::check(&server.images, &server.pings, &server.monitor, &query.all("node").collect())
+                .await?,
         ),
         Endpoint::Doctor => check_cluster(server, caller, query.is_true("joined")).await,
         Endpoint::CheckNetwork => network::check(cluster, &server.fabric).await,
@@ -170,10 +171,9 @@ async fn dispatch(
         Endpoint::NodeUsage(name) => machine_usage::handle(cluster, name).await,
         Endpoint::RecentNodeUsage(name) => machine_usage::recent_of_node(&server.monitor, name).await,
         Endpoint::LastCopies(name) => nodes::last_copies(&server.images, name).await,
+        Endpoint::Obstacles(name) => nodes::obstacles(server, name, query.all("operation").next()).await,
         Endpoint::CopyImages(name) => nodes::copy_images(&server.images, name).await,
-        Endpoint::RemoveNode(name) => {
-            nodes::remove(&server.images, &server.fabric, name, query.is_true("force")).await
-        }
+        Endpoint::RemoveNode(name) => nodes::remove(server, name, query.is_true("force")).await,
         Endpoint::ConfirmDead => {
             http::reply(200, &EvictionResumed { was_paused: nodes::confirm_dead(&cluster.store).await? })
         }
@@ -244,7 +244,9 @@ async fn dispatch(
         Endpoint::SearchBackups => backups::search(&cluster.config, request).await,
         Endpoint::RestoreVolumes => backups::restore_volumes(server, caller, request).await,
 
-        Endpoint::Kubeconfig => credentials::kubeconfig_for_root(server, caller).await,
+        Endpoint::Kubeconfig => {
+            credentials::kubeconfig_for_root(server, caller, query.all("requestedBy").next()).await
+        }
         Endpoint::CreateAdminCredential => credentials::create(server, caller, None, request).await,
         Endpoint::CreateUserCredential(user) => {
             credentials::create(server, caller, Some(user), request).await

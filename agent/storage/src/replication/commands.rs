@@ -7,21 +7,8 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use portable::packages::Package;
+use portable::packages::REPLICATION_PROGRAMS;
 
-/// Each program with its package.
-const PROGRAMS: [(&str, Package); 10] = [
-    ("drbdadm", Package::DrbdUtils),
-    ("drbdsetup", Package::DrbdUtils),
-    ("drbdmeta", Package::DrbdUtils),
-    ("mkfs.ext4", Package::E2fsprogs),
-    ("e2fsck", Package::E2fsprogs),
-    ("resize2fs", Package::E2fsprogs),
-    ("fsfreeze", Package::UtilLinux),
-    ("losetup", Package::Losetup),
-    ("modprobe", Package::Kmod),
-    ("modinfo", Package::Kmod),
-];
 /// The kernel calls `drbdadm` with such a path, whatever the agent's is.
 const SEARCH_PATH: &str = "/sbin:/usr/sbin:/bin:/usr/bin";
 
@@ -29,10 +16,15 @@ fn find(program: &str) -> Option<PathBuf> {
     SEARCH_PATH.split(':').map(|directory| Path::new(directory).join(program)).find(|path| path.exists())
 }
 
-/// The remedy if a program is not installed.
+/// The remedy if programs are not installed. It names every missing package.
 pub fn missing_program() -> Option<String> {
-    let (program, package) = PROGRAMS.iter().find(|(program, _)| find(program).is_none())?;
-    Some(format!("{program} is not installed: {}", package.advice()))
+    let mut missing = Vec::from(REPLICATION_PROGRAMS);
+    missing.retain(|(program, _)| find(program).is_none());
+    missing.dedup_by_key(|(_, package)| *package);
+
+    let remedies =
+        missing.iter().map(|(program, package)| format!("{program} is not installed: {}", package.advice()));
+    (!missing.is_empty()).then(|| remedies.collect::<Vec<_>>().join("; "))
 }
 
 pub fn command(program: &str, arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {

@@ -20,6 +20,8 @@ use super::{Body, ClientError, connection_error, spawn};
 
 /// The line that ends a program's preamble. A login script may print anything before it.
 const READY: &str = "skein: ready";
+/// How the lines of a preamble begin that are meant for this program.
+pub const FACT_PREFIX: &str = "skein: ";
 const MAX_PREAMBLE_BYTES: u64 = 1 << 20;
 const MAX_ERROR_LINES: usize = 20;
 /// Ends the wait for an agent that hangs. Joining and opening a backup repository may take minutes.
@@ -49,29 +51,41 @@ impl Program {
         Ok((Program { child, output: BufReader::new(output), errors }, input))
     }
 
-    /// The lines before `skein: ready`. If the program exits instead, the error is the end of its standard error.
+    /// The lines before `skein: ready`. If the program exits instead, the error is the end of its output.
     pub async fn preamble(&mut self) -> io::Result<Vec<String>> {
+        self.preamble_showing(|_| false).await
+    }
+
+    /// Like [`Program::preamble`], without the lines for which `show` returns true as they arrive.
+    pub async fn preamble_showing(&mut self, show: impl Fn(&str) -> bool) -> io::Result<Vec<String>> {
         let mut lines = Vec::new();
         let mut output = (&mut self.output).take(MAX_PREAMBLE_BYTES).split(b'\n');
         while let Some(line) = output.next_segment().await? {
             if line.ends_with(READY.as_bytes()) {
                 return Ok(lines);
             }
-            lines.push(String::from_utf8_lossy(&line).into_owned());
+
+            let line = String::from_utf8_lossy(&line);
+            if !show(&line) {
+                lines.push(line.into_owned());
+            }
         }
 
         // Its last message may follow the end of its output.
         let _ = tokio::time::timeout(Duration::from_secs(5), self.child.wait()).await;
-        Err(io::Error::other(self.last_errors()?))
+        Err(io::Error::other(self.last_messages(&lines)?))
     }
 
-    fn last_errors(&mut self) -> io::Result<String> {
+    /// A server that refuses a login may explain that on standard output.
+    fn last_messages(&mut self, output: &[String]) -> io::Result<String> {
         let mut bytes = Vec::new();
         self.errors.rewind()?;
         self.errors.read_to_end(&mut bytes)?;
 
         let text = String::from_utf8_lossy(&bytes);
-        let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+        let messages = output.iter().map(String::as_str).filter(|line| !line.starts_with(FACT_PREFIX));
+        let lines: Vec<&str> =
+            messages.chain(text.lines()).map(str::trim).filter(|line| !line.is_empty()).collect();
         if lines.is_empty() {
             return Ok("the connection was closed".into());
         }
@@ -172,5 +186,19 @@ async fn relay(stream: &mut UnixStream) -> io::Result<()> {
     tokio::select! {
         result = tokio::io::copy(&mut input, &mut requests) => result.map(drop),
         result = tokio::io::copy(&mut responses, &mut output) => result.map(drop),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn refused_login_shows_the_servers_advice() {
+        let script = "echo 'skein: nft'; echo 'Please login as the user debian'; echo denied >&2; exit 142";
+        let (mut program, _input) = Program::start("sh", &["-c".into(), script.into()]).unwrap();
+
+        let error = program.preamble().await.unwrap_err();
+        assert_eq!(error.to_string(), "Please login as the user debian\n    denied");
     }
 }

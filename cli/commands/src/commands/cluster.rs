@@ -17,6 +17,7 @@ pub(crate) mod kubeconfig;
 mod node;
 mod node_address;
 pub(crate) mod notifications;
+mod obstacles;
 pub(crate) mod rebalance;
 mod reboot;
 pub(crate) mod recovery;
@@ -144,9 +145,17 @@ async fn require_new_agent(client: &Client, flags: &str) -> Result<(), CommandEr
 /// Like [`require_new_agent`], for the flags of 0.4.0.
 async fn require_node_options(client: &Client, flags: &str) -> Result<(), CommandError> {
     match client.fetch(&Endpoint::CheckUnjoined.path()).await {
-        Ok(SetupSupport { node_options: true }) => Ok(()),
+        Ok(SetupSupport { node_options: true, .. }) => Ok(()),
         Ok(_) => Err(old_agent_error(flags)),
         Err(_) => require_new_agent(client, flags).await,
+    }
+}
+
+async fn require_witness_support(client: &Client) -> Result<(), CommandError> {
+    match client.fetch(&Endpoint::CheckUnjoined.path()).await {
+        Ok(SetupSupport { witness: true, .. }) => Ok(()),
+        Ok(_) => Err(old_agent_error("a witness")),
+        Err(_) => require_new_agent(client, "a witness").await,
     }
 }
 
@@ -201,6 +210,9 @@ pub struct Join {
     /// This node never becomes a voter, whatever the token allows.
     #[arg(long)]
     no_voter: bool,
+    /// This node votes, but gets no workloads, addresses, or copies of images and volumes.
+    #[arg(long, conflicts_with = "no_voter")]
+    witness: bool,
 }
 
 impl Join {
@@ -222,6 +234,9 @@ impl Join {
         if node_address.is_some() || no_voter {
             require_node_options(client, "--address, --interface and --no-voter").await?;
         }
+        if self.witness {
+            require_witness_support(client).await?;
+        }
 
         let request = JoinRequest {
             address,
@@ -230,6 +245,8 @@ impl Join {
             advertise_address,
             node_address,
             no_voter,
+            witness: self.witness,
+            timeout_factor: None,
         };
         let response: SetupResponse = client.post(&Endpoint::Join.path(), &request).await?;
         let SetupResponse { cluster, name, warnings, .. } = &response;
@@ -238,6 +255,9 @@ impl Join {
         }
 
         println!("Joined cluster {cluster} as \"{name}\".");
+        if response.witness {
+            println!("This node is a witness: it votes, but runs no workloads.");
+        }
         node_address::print_choice(&response);
         doctor::warn_after_joining(client).await;
         println!("\n{NEXT_STEPS}");
@@ -290,6 +310,10 @@ pub enum Cluster {
     Diff(document::Diff),
     /// Install the machines of a cluster file over SSH, and apply its settings. No node is removed.
     Apply(document::Apply),
+    /// Drain a machine of a cluster file, remove it from the cluster and reset it, over SSH. Shows its plan and asks first.
+    Remove(document::Remove),
+    /// Like 'skein cluster remove', and also uninstall skein from the machine, or from all.
+    Uninstall(document::Uninstall),
     /// Connect standard input and output to the agent's socket. 'skein cluster apply' runs this over SSH.
     #[command(hide = true)]
     DialStdio,
@@ -386,7 +410,9 @@ impl Cluster {
             Cluster::CheckFailover(check) => return check.run(client).await,
             Cluster::Diff(diff) => return Ok(diff.run(client).await),
             Cluster::Export(export) => export.run(client).await,
-            Cluster::Apply(apply) => Box::pin(apply.run(client)).await,
+            Cluster::Apply(apply) => return Box::pin(apply.run(client)).await,
+            Cluster::Remove(remove) => Box::pin(remove.run()).await,
+            Cluster::Uninstall(uninstall) => Box::pin(uninstall.run()).await,
             Cluster::DialStdio => match client.socket() {
                 Some(socket) => Ok(tunnel::serve(socket).await?),
                 None => Err(CommandError::Failed("run this as root on a node".into())),

@@ -71,6 +71,8 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("rollout undo", &["deployment/web --to-revision=2"]),
     ("rebalance", &["", "--dry-run"]),
     ("cluster apply", &["-f cluster.yaml --package skein_0.4.0_amd64.deb", "-f cluster.yaml --no-ssh"]),
+    ("cluster remove", &["-f cluster.yaml host3"]),
+    ("cluster uninstall", &["-f cluster.yaml host3", "-f cluster.yaml --all"]),
     ("cluster api-address", &["192.0.2.100", "off"]),
     ("cluster tls-san add", &["api.example.com 203.0.113.7"]),
     ("cluster rebalancing", &["on --after 10m", "off"]),

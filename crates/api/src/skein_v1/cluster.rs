@@ -141,6 +141,8 @@ pub struct MemberStatus {
     pub state: MemberState,
     pub role: MemberRole,
     pub no_voter: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub witness: bool,
     /// The oldest and the newest cluster version that it supports.
     pub versions: Option<(u32, u32)>,
     pub disk_full: bool,
@@ -302,6 +304,8 @@ pub struct InitRequest {
 pub struct SetupSupport {
     /// Whether the agent reads `nodeAddress` and `noVoter`. Those before 0.4.0 ignore them.
     pub node_options: bool,
+    /// Whether it reads `witness`.
+    pub witness: bool,
 }
 
 /// An operator's choice of a node's own address.
@@ -378,6 +382,11 @@ pub struct JoinRequest {
     pub node_address: Option<AddressSelector>,
     #[serde(rename = "noVoter", skip_serializing_if = "std::ops::Not::not")]
     pub no_voter: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub witness: bool,
+    /// That of the cluster, which then also applies to the first connection.
+    #[serde(rename = "timeoutFactor", skip_serializing_if = "Option::is_none")]
+    pub timeout_factor: Option<u32>,
 }
 
 /// Response of `POST init`, `join` and `restore`. `Images` is as in [`ClusterStatus`].
@@ -392,6 +401,8 @@ pub struct SetupResponse<Images> {
     /// Those of the other interfaces, if a new cluster's first node has chosen by itself.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub other_addresses: Vec<NodeAddress>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub witness: bool,
     /// Such as this machine's routes that overlap the cluster's ranges.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,

@@ -3,6 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::obstacles::{Obstacle, ObstacleKind};
+
 /// The maximum number of names in a one-line summary.
 const MAX_NAMES_SHOWN: usize = 5;
 
@@ -91,6 +93,40 @@ pub struct LastCopies {
 }
 
 impl LastCopies {
+    pub fn among(obstacles: &[Obstacle]) -> LastCopies {
+        let mut copies = LastCopies::default();
+        for obstacle in obstacles {
+            let list = match obstacle.kind {
+                ObstacleKind::LastImage => &mut copies.images,
+                ObstacleKind::UnconfirmedImage => &mut copies.unconfirmed_images,
+                ObstacleKind::LocalVolume | ObstacleKind::OnlyGoodCopy => &mut copies.volumes,
+                ObstacleKind::ReplicatedCopy => &mut copies.replaceable_volumes,
+                _ => continue,
+            };
+            list.push(obstacle.subject.clone());
+        }
+
+        copies
+    }
+
+    /// The inverse of [`LastCopies::among`]. Every volume counts as local.
+    pub fn obstacles(&self, node: &str) -> Vec<Obstacle> {
+        let lists = [
+            (&self.images, ObstacleKind::LastImage, "the last copy of image"),
+            (&self.unconfirmed_images, ObstacleKind::UnconfirmedImage, "the last reachable copy of image"),
+            (&self.volumes, ObstacleKind::LocalVolume, "the only copy of volume"),
+            (&self.replaceable_volumes, ObstacleKind::ReplicatedCopy, "a copy of volume"),
+        ];
+
+        let mut obstacles = Vec::new();
+        for (names, kind, what) in lists {
+            let obstacle = |name: &String| Obstacle::new(kind, name, format!("{node} has {what} {name}"));
+            obstacles.extend(names.iter().map(obstacle));
+        }
+
+        obstacles
+    }
+
     /// A paragraph for each kind of data, with every name.
     pub fn warnings(&self, node: &str) -> Vec<String> {
         let lists = [

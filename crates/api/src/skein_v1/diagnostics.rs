@@ -50,6 +50,9 @@ pub struct NodeForecast {
     /// Values of [`risk`], the most serious first.
     pub risks: Vec<String>,
     pub quorum: QuorumForecast,
+    /// Why the quorum is lost although enough voters remain.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub broken_links: Option<String>,
     /// The number of pods on the node that have not terminated.
     pub pods: usize,
     /// The workloads that lose all ready replicas, or do not get all of them back.

@@ -110,6 +110,8 @@ endpoints! {
     /// The last ten minutes, oldest first: `[{"ageMs", "nanocores", "memoryBytes"}]`.
     RecentNodeUsage(name) = GET ["nodes", name, "recent-usage"];
     LastCopies(name) = GET ["nodes", name, "last-copies"];
+    /// What speaks against the `operation` of the query.
+    Obstacles(name) = GET ["nodes", name, "obstacles"];
     CopyImages(name) = POST ["nodes", name, "copy-images"];
     RemoveNode(name) = DELETE ["nodes", name];
     ConfirmDead = POST ["nodes", "confirm-dead"];

@@ -2,7 +2,6 @@
 
 mod window;
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::RangeInclusive;
 
@@ -164,80 +163,5 @@ impl fmt::Display for RebootStep {
             RebootStep::Rebooting => "rebooting",
             RebootStep::Recovering => "recovering",
         })
-    }
-}
-
-/// Whether the quorum survives without one node. Drains, drills and reboots all use this.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct QuorumCheck {
-    pub holds: bool,
-    pub summary: String,
-}
-
-/// Pairs of nodes of which the first reports that it cannot reach the second.
-pub type BrokenLinks = BTreeSet<(String, String)>;
-
-impl QuorumCheck {
-    pub fn without(node: &str, voters: &BTreeSet<String>, unavailable: &BTreeSet<String>) -> QuorumCheck {
-        QuorumCheck::with_links(node, voters, unavailable, &BrokenLinks::new())
-    }
-
-    /// Also requires that one remaining voter reaches a majority, as a leader must.
-    pub fn with_links(
-        node: &str,
-        voters: &BTreeSet<String>,
-        unavailable: &BTreeSet<String>,
-        broken: &BrokenLinks,
-    ) -> QuorumCheck {
-        let remaining: Vec<&String> = voters.difference(unavailable).filter(|voter| *voter != node).collect();
-        let majority = voters.len() / 2 + 1;
-        let mut summary =
-            format!("{} of {} voters would remain, and it needs {majority}", remaining.len(), voters.len());
-
-        let missing: Vec<&str> = voters.intersection(unavailable).map(String::as_str).collect();
-        if !missing.is_empty() {
-            summary += &format!(
-                " (already down, unreachable, unable to store writes or in a drill: {})",
-                missing.join(", ")
-            );
-        }
-
-        let relevant =
-            broken.iter().filter(|(from, to)| remaining.contains(&from) && remaining.contains(&to));
-        let pairs: BTreeSet<[&String; 2]> = relevant.map(|(from, to)| [from.min(to), from.max(to)]).collect();
-        if !pairs.is_empty() {
-            let names: Vec<String> = pairs.iter().map(|[one, other]| format!("{one} and {other}")).collect();
-            summary += &format!(", but the network fails between {}", names.join(", "));
-        }
-
-        let lost_votes = |voter: &&String| pairs.iter().filter(|pair| pair.contains(voter)).count();
-        let holds = remaining.iter().any(|voter| remaining.len() - lost_votes(voter) >= majority);
-        QuorumCheck { holds, summary }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_quorum_holds_if_one_remaining_voter_reaches_a_majority() {
-        let names = |letters: &str| letters.chars().map(String::from).collect();
-
-        for (voters, unavailable, links, holds) in [
-            ("a", "", "", false),
-            ("abc", "", "", true),
-            ("abc", "b", "", false),
-            ("abc", "", "cb", false),
-            ("abc", "", "ab ca bz", true),
-            ("abcde", "e", "bc cb", true),
-            ("abcde", "e", "bc bd", false),
-            ("abcde", "", "bc de", true),
-            ("abcde", "", "bd be cd ce", false),
-        ] {
-            let broken = links.split_whitespace().map(|pair| (pair[..1].into(), pair[1..].into())).collect();
-            let check = QuorumCheck::with_links("a", &names(voters), &names(unavailable), &broken);
-            assert_eq!(check.holds, holds, "{voters} {unavailable} {links}: {}", check.summary);
-        }
     }
 }

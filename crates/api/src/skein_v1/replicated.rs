@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::obstacles::{Obstacle, ObstacleKind};
 use crate::replication::{NodeState, Record, Status, Verification, VerificationOutcome};
 use crate::volume_usage::VolumeUsage;
 
@@ -18,6 +19,9 @@ pub struct ReplicatedVolume {
     /// Those of its two nodes that are dead or no longer members, and likewise the node of a pending promotion.
     #[serde(default)]
     pub down_nodes: Vec<String>,
+    /// Those of `down_nodes` that are no longer members.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed_nodes: Vec<String>,
     /// Those that are up, but could not take the volume over.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub impaired_nodes: Vec<String>,
@@ -47,7 +51,15 @@ impl ReplicatedVolume {
             }
         }
 
-        ReplicatedVolume { volume: name.into(), claim: None, record, down_nodes, impaired_nodes, usage: None }
+        ReplicatedVolume {
+            volume: name.into(),
+            claim: None,
+            record,
+            down_nodes,
+            removed_nodes: Vec::new(),
+            impaired_nodes,
+            usage: None,
+        }
     }
 
     pub fn node_state(&self, node: &str) -> NodeState {
@@ -76,6 +88,19 @@ impl ReplicatedVolume {
             && !matches!(self.status_for_maintenance(node), Status::Healthy | Status::Deleting)
     }
 
+    /// The obstacle if [`Self::delays_maintenance`].
+    pub fn maintenance_obstacle(&self, node: &str) -> Option<Obstacle> {
+        let obstacle = || Obstacle::new(ObstacleKind::UnhealthyVolume, &self.title(), self.describe_state());
+        self.delays_maintenance(node).then(obstacle)
+    }
+
+    pub fn describe_state(&self) -> String {
+        let state = format!("volume {} is {}", self.title(), self.status());
+        let problems = self.all_problems();
+
+        if problems.is_empty() { state } else { format!("{state} ({})", problems.join("; ")) }
+    }
+
     /// A node's own impairment does not count, because it may be the reason for the maintenance.
     pub fn status_for_maintenance(&self, node: &str) -> Status {
         Status::of(&self.record, |name| match self.node_state(name) {
@@ -88,7 +113,8 @@ impl ReplicatedVolume {
     pub fn problems(&self) -> Vec<String> {
         let mut problems = self.record.problems();
         for node in &self.down_nodes {
-            problems.push(format!("{node} is down"));
+            let state = if self.removed_nodes.contains(node) { "was removed" } else { "is down" };
+            problems.push(format!("{node} {state}"));
         }
         for node in &self.impaired_nodes {
             problems.push(format!("{node} could not continue alone: see 'skein why node/{node}'"));

@@ -260,7 +260,8 @@ pub fn is_pinned(objects: &impl Objects, pod: &Object) -> bool {
             Some(record) => record.replica_on(info.name).is_some(),
             None => info.can_access(volume),
         };
-        info.is_selected(pod) && volumes.iter().zip(&records).all(is_accessible)
+        let is_allowed = !info.is_witness || crate::scheduler::filter::accepts_witness(pod);
+        is_allowed && info.is_selected(pod) && volumes.iter().zip(&records).all(is_accessible)
     })
 }
 

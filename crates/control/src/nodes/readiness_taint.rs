@@ -67,5 +67,5 @@ fn is_needed(cx: &Context<'_>, node: &NodeSummary) -> bool {
 
     // If no node can start pods, their test may be at fault.
     let mut nodes = cx.cache.of_kind(Node::KIND).filter_map(|(_, other)| other.node);
-    node.cannot_start_pods && nodes.any(|other| other.ready && !other.is_cordoned && !other.cannot_start_pods)
+    node.cannot_start_pods && nodes.any(|other| other.takes_pods())
 }

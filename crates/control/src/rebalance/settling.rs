@@ -21,6 +21,7 @@ pub fn is_usable(node: &Object) -> bool {
     conditions::is_true(node, "Ready")
         && !Node::of(node).spec().unschedulable()
         && !node.is_deleting()
+        && !api::members::is_witness(node)
         && api::fitness::start_failure(node).is_none()
 }
 

@@ -2,6 +2,7 @@
 //! host ports and resources.
 
 use api::Object;
+use api::members::WITNESS;
 use api::quantity::Quantity;
 use api::typed::{
     List, Node, NodeSelectorRequirement, NodeSelectorTerm, Operator, PersistentVolume, Pod, Taint,
@@ -130,7 +131,8 @@ impl<'a> NodeInfo<'a> {
             .spec()
             .taints()
             .filter(|taint| !readiness_taint::is_own(*taint))
-            .filter(|taint| effects.contains(&taint.effect()) && !is_tolerated(pod, *taint))
+            .filter(|taint| effects.contains(&taint.effect()))
+            .filter(|taint| !is_tolerated(pod, *taint) || (taint.key() == WITNESS && !accepts_witness(pod)))
     }
 
     /// The number of `PreferNoSchedule` taints that the pod does not tolerate.
@@ -179,7 +181,7 @@ impl<'a> NodeInfo<'a> {
 
 /// If no node can start pods, their test may be at fault, and avoiding all of them would stop the cluster.
 pub(super) fn ignore_universal_start_failure(nodes: &mut [NodeInfo<'_>]) {
-    if nodes.iter().any(|node| node.ready && !node.is_cordoned && !node.cannot_start_pods) {
+    if nodes.iter().any(|node| node.takes_pods()) {
         return;
     }
 
@@ -197,6 +199,11 @@ fn required_terms(pod: &Object) -> List<'_, NodeSelectorTerm<'_>> {
 pub fn pinned_node(pod: &Object) -> Option<&str> {
     let rule = required_terms(pod).only()?.match_fields().only()?;
     rule.values().only().filter(|_| rule.key() == "metadata.name" && rule.operator() == Operator::In)
+}
+
+/// Many DaemonSets tolerate every taint, and are not meant for a witness.
+pub(crate) fn accepts_witness(pod: &Object) -> bool {
+    Pod::of(pod).spec().tolerations().any(|toleration| toleration.key() == WITNESS)
 }
 
 /// A pod can tolerate a cordon like a taint.

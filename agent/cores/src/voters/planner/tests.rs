@@ -277,3 +277,28 @@ fn a_keyring_holder_replaces_a_leader_that_cannot_open_it() {
     assert_eq!(avoid_as_voter(&[1], &[2], false), [0; 0], "the holder did not catch up, so others vote");
     assert_eq!(avoid_as_voter(&[1, 4], &[2], true), [0; 0], "and they remain voters");
 }
+
+#[test]
+fn a_witness_hands_over_only_to_a_voter_that_would_keep_leading() {
+    let simulation = Simulation::new(0, 3);
+    let successors = |change: fn(&mut Status, &mut Candidate, &mut SealKeys)| {
+        let mut status = simulation.status();
+        let mut holders = simulation.holders.clone();
+        let mut member = Candidate {
+            id: NodeId(2),
+            zone: String::new(),
+            may_vote: true,
+            avoid_as_voter: false,
+            dead: false,
+        };
+
+        change(&mut status, &mut member, &mut holders);
+        crate::voters::witness::successors(&status, &[member], &holders, &BTreeSet::new())
+    };
+
+    assert_eq!(successors(|_, _, _| {}), [NodeId(2)]);
+    assert_eq!(successors(|status, _, _| status.peers[0].matched = 99), []);
+    assert_eq!(successors(|status, _, _| status.peers[0].recent_active = false), []);
+    assert_eq!(successors(|_, member, _| member.avoid_as_voter = true), []);
+    assert_eq!(successors(|_, _, holders| holders.retain(|id, _| id.0 != 2)), []);
+}

@@ -66,6 +66,14 @@ pub struct Node {
     pub id: NodeId,
     pub is_up: bool,
     pub is_cordoned: bool,
+    pub is_witness: bool,
+}
+
+impl Node {
+    /// Whether it is meant to keep copies. An image that has come through another node stays there only while needed.
+    fn keeps_copies(&self, nodes: &Nodes) -> bool {
+        !self.is_witness && (!self.is_cordoned || nodes.are_all_cordoned())
+    }
 }
 
 /// The members that can hold images, by name.
@@ -84,12 +92,12 @@ impl Nodes {
     }
 
     pub fn are_all_cordoned(&self) -> bool {
-        self.0.values().all(|node| node.is_cordoned)
+        self.0.values().all(|node| node.is_cordoned || node.is_witness)
     }
 
     /// Whether new copies may go to this node. If every node is cordoned, they may go to all.
     pub fn accepts_copies(&self, name: &str) -> bool {
-        self.0.get(name).is_some_and(|node| node.is_up && (!node.is_cordoned || self.are_all_cordoned()))
+        self.0.get(name).is_some_and(|node| node.is_up && node.keeps_copies(self))
     }
 
     /// How many of the holders are on nodes that are up and stay in the cluster.
@@ -123,18 +131,18 @@ impl Nodes {
     /// The holders of a new image. The cordoned node that it came through is listed only while its copy is needed.
     pub fn holders_to_record(&self, mut holders: Vec<String>) -> Vec<String> {
         if self.safe_copies(&holders) >= TARGET_COPIES {
-            holders.retain(|name| {
-                self.0.get(name).is_some_and(|node| !node.is_cordoned || self.are_all_cordoned())
-            });
+            holders.retain(|name| self.0.get(name).is_some_and(|node| node.keeps_copies(self)));
         }
         holders
     }
 
     pub fn state(&self, holders: &[String]) -> State {
+        let wanted_copies = TARGET_COPIES.min(self.0.values().filter(|node| !node.is_witness).count());
+
         match holders.iter().filter(|name| self.is_up(name)).count() {
             0 if holders.iter().any(|name| self.0.contains_key(name)) => State::Unavailable,
             0 => State::Lost,
-            reachable_copies if reachable_copies < TARGET_COPIES.min(self.0.len()) => State::UnderReplicated,
+            reachable_copies if reachable_copies < wanted_copies => State::UnderReplicated,
             _ => State::Replicated,
         }
     }
@@ -199,6 +207,9 @@ pub fn plan(nodes: &Nodes, inventory: &Inventory, record: &Record) -> Plan {
     safe_holders.retain(|name| nodes.accepts_copies(name));
     let extra_holders = safe_holders.get(TARGET_COPIES..).unwrap_or_default();
     holders.retain(|name| !extra_holders.contains(name));
+    if safe_holders.len() >= TARGET_COPIES {
+        holders.retain(|name| !nodes.0[name].is_witness);
+    }
 
     let confirmed = inventory.confirmed_holders(&holders, blobs);
     let has_sources = blobs.iter().all(|(digest, _)| inventory.sources(digest).next().is_some());

@@ -33,7 +33,12 @@ pub fn nodes(view: &View, suspects: &BTreeSet<NodeId>) -> Nodes {
     };
     let nodes = roster::read_members(view).into_iter().filter_map(|member| {
         let id = member.node_id();
-        let node = Node { id, is_up: !suspects.contains(&id), is_cordoned: is_cordoned(&member.name) };
+        let node = Node {
+            id,
+            is_up: !suspects.contains(&id),
+            is_cordoned: is_cordoned(&member.name),
+            is_witness: member.witness,
+        };
         (node.is_up || view.get(reset_key(id).as_bytes()).is_none()).then_some((member.name, node))
     });
 

@@ -13,6 +13,7 @@ fn member(name: &str, id: u64) -> Member {
         api_port: 6443,
         block: id as u16,
         no_voter: false,
+        witness: false,
         seal_key: String::new(),
         versions: None,
     }

@@ -13,6 +13,7 @@ fn identity(id: u64) -> Identity {
         api_port: 6443,
         block: 0,
         no_voter: false,
+        witness: false,
         seal_key: String::new(),
         versions: None,
     };

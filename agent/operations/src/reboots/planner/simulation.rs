@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use api::skein_v1::QuorumCheck;
+use api::skein_v1::obstacles::{BrokenLinks, Obstacle, ObstacleKind, QuorumCheck};
+use control::obstacles::{Replicas, Tie, last_replicas};
 
 use super::*;
-use crate::reboots::facts::{Replicas, Tie};
 
 const SEEDS: u64 = 300;
 const FAULT_TICKS: u64 = 300;
@@ -108,7 +108,12 @@ impl World {
     }
 
     fn quorum_without(&self, node: &str) -> QuorumCheck {
-        QuorumCheck::without(node, &self.machines.keys().cloned().collect(), &self.down_nodes())
+        QuorumCheck::without(
+            node,
+            &self.machines.keys().cloned().collect(),
+            &self.down_nodes(),
+            &BrokenLinks::new(),
+        )
     }
 
     fn has_degraded_volume(&self, node: &str) -> bool {
@@ -191,7 +196,6 @@ impl World {
         let machine = self.machines.get(node)?;
         let mut unhealthy_nodes = self.down_nodes();
         let is_up = !unhealthy_nodes.remove(node);
-        let quorum = self.quorum_without(node);
         let report = BootReport {
             boot_id: machine.boot.to_string(),
             is_rebooting: machine.down_at.is_some(),
@@ -200,30 +204,44 @@ impl World {
 
         let local_replicas =
             self.replicas.iter().enumerate().filter(|(_, replica)| replica.node.as_deref() == Some(node));
-        let pods = local_replicas.map(|(index, replica)| PodFacts {
+        let pods = local_replicas.map(|(index, replica)| NodePod {
             name: index.to_string(),
             workload: "web".into(),
             is_ready: replica.ready_at <= self.now,
             tie: (self.machines.len() == 1).then_some(Tie::NoOtherNode),
-            ..PodFacts::default()
+            ..NodePod::default()
         });
         let unschedulable = self.replicas.iter().filter(|replica| replica.node.is_none()).count();
+
+        let pods: Vec<NodePod> = pods.collect();
+        let workloads =
+            [("web".into(), Replicas { desired: 2, ready: self.ready_count(), unschedulable })].into();
+
+        let mut obstacles = last_replicas(&pods, &workloads);
+        obstacles.extend(self.quorum_without(node).obstacle());
+        for name in unhealthy_nodes {
+            obstacles.push(Obstacle::new(
+                ObstacleKind::UnhealthyNode,
+                &name,
+                format!("{name} is not healthy"),
+            ));
+        }
+        if self.has_degraded_volume(node) {
+            obstacles.push(Obstacle::new(ObstacleKind::UnhealthyVolume, "db", "degraded".into()));
+        }
+        if self.busy_until > self.now {
+            obstacles.push(Obstacle::new(ObstacleKind::Drill, "", "a drill".into()));
+        }
 
         Some(NodeFacts {
             report: is_up.then_some(report),
             is_healthy: is_up,
             is_cordoned: machine.is_cordoned,
-            quorum_loss: (!quorum.holds).then_some(quorum.summary),
             has_successor: false,
             handover_ms: 0,
-            delays: Vec::from_iter((self.busy_until > self.now).then(|| "a drill".into())),
-            unhealthy_nodes,
-            unhealthy_volumes: BTreeMap::from_iter(
-                self.has_degraded_volume(node).then(|| ("db".into(), "degraded".into())),
-            ),
-            pods: pods.collect(),
-            workloads: [("web".into(), Replicas { desired: 2, ready: self.ready_count(), unschedulable })]
-                .into(),
+            obstacles,
+            pods,
+            workloads,
         })
     }
 
@@ -256,7 +274,7 @@ impl World {
         }
     }
 
-    fn evict(&mut self, pods: &[PodFacts]) {
+    fn evict(&mut self, pods: &[NodePod]) {
         let was_serving = self.ready_count() > 0;
         for pod in pods {
             self.replicas[pod.name.parse::<usize>().unwrap()] = Replica { node: None, ready_at: NEVER };

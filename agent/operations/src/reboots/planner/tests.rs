@@ -1,9 +1,10 @@
 //! The planner's decision at each step, under each condition.
 
 use api::skein_v1::RebootStep::{Checking, Draining, Rebooting, Recovering};
+use api::skein_v1::obstacles::{Obstacle, ObstacleKind};
+use control::obstacles::{Replicas, Tie, last_replicas};
 
 use super::*;
-use crate::reboots::facts::{Replicas, Tie};
 
 const OPENING: Option<Timestamp> = Some(Timestamp::UNIX_EPOCH);
 
@@ -53,24 +54,24 @@ impl Case {
     }
 
     fn add_pod(&mut self, tie: Option<Tie>) {
-        self.node().pods.push(PodFacts {
-            workload: "web".into(),
-            is_ready: true,
-            tie,
-            ..PodFacts::default()
-        });
+        self.node().pods.push(NodePod { workload: "web".into(), is_ready: true, tie, ..NodePod::default() });
+    }
+
+    fn add_obstacle(&mut self, kind: ObstacleKind, subject: &str) {
+        self.node().obstacles.push(Obstacle::new(kind, subject, subject.into()));
     }
 
     fn with(mut self, conditions: &str) -> Case {
         for condition in conditions.split_whitespace() {
             match condition {
-                "no-quorum" => self.node().quorum_loss = Some("too few".into()),
+                "no-quorum" => self.add_obstacle(ObstacleKind::Quorum, "too few"),
                 "balancer" => self.node().handover_ms = 15_000,
                 "successor" => self.node().has_successor = true,
-                "other-down" => self.node().unhealthy_nodes = ["b".into()].into(),
-                "degraded" => self.node().unhealthy_volumes = [("db".into(), "degraded".into())].into(),
+                "other-down" => self.add_obstacle(ObstacleKind::UnhealthyNode, "node/b"),
+                "degraded" => self.add_obstacle(ObstacleKind::UnhealthyVolume, "db"),
                 "was-degraded" => self.record.baseline.faults = ["db".into()].into(),
-                "delayed" => self.node().delays.push("a budget".into()),
+                "delayed" => self.add_obstacle(ObstacleKind::Budget, "a budget"),
+                "apt" => self.add_obstacle(ObstacleKind::PackageManager, "dpkg"),
                 "unfit" => self.node().is_healthy = false,
                 "silent" => self.node().report = None,
                 "removed" => self.input.node = None,
@@ -95,6 +96,9 @@ impl Case {
             }
         }
 
+        if let Some(node) = &mut self.input.node {
+            node.obstacles.extend(last_replicas(&node.pods, &node.workloads));
+        }
         self
     }
 
@@ -136,6 +140,9 @@ fn a_drain_starts_only_after_all_checks() {
         ("degraded", "checking a"),
         ("other-down degraded --allow-degraded", "draining a"),
         ("delayed --allow-degraded --allow-quorum-loss", "checking a"),
+        ("apt --allow-degraded", "checking a"),
+        ("local-pod starting", "checking a"),
+        ("local-pod starting --allow-degraded", "draining a"),
         ("unidentified not-required refuses", "checking b"),
         ("removed", "checking b"),
         ("refuses", "Failed"),
@@ -174,6 +181,7 @@ fn an_order_is_sent_only_while_it_is_safe_and_wanted() {
     let rows = [
         ("", "end boot 1"),
         ("no-quorum", "rebooting a"),
+        ("apt", "rebooting a"),
         ("degraded", "rebooting a"),
         ("accepted", "rebooting a"),
         ("accepted refuses", "Failed"),

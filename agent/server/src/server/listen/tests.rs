@@ -38,6 +38,7 @@ fn authority_and_member() -> (Authority, Credential) {
         api_port: 6443,
         block: 0,
         no_voter: false,
+        witness: false,
         seal_key: String::new(),
         versions: None,
     };

@@ -51,10 +51,17 @@ async fn upgraded_view(objects: &Objects) -> Result<View, ApiError> {
 }
 
 /// An administrator's kubeconfig. Its certificate is a legacy one while older nodes remain.
-pub async fn kubeconfig_for_root(server: &ApiServer, caller: &Caller) -> Reply {
+pub async fn kubeconfig_for_root(server: &ApiServer, caller: &Caller, requester: Option<&str>) -> Reply {
     let view = server.objects.view(Freshness::Linearizable).await?;
     if view.version() >= features::ACCESS_CONTROL {
-        return issue(server, caller, None, NewCredential::default()).await;
+        // Root passes on who has asked over SSH.
+        let issuer = match requester {
+            Some(requester) => {
+                format!("{} for {:.100}", caller.user.name, requester.escape_default().to_string())
+            }
+            None => caller.user.name.clone(),
+        };
+        return issue(server, caller, issuer, None, NewCredential::default()).await;
     }
 
     let request = wire::Request::SignClient { user: ADMIN.into(), groups: vec![MASTERS.into()] };
@@ -76,7 +83,7 @@ pub async fn create(
     for group in &credential.groups {
         caller.authorizer.require(&caller.user, &permissions::credential_group(group)).await?;
     }
-    issue(server, caller, user, credential).await
+    issue(server, caller, caller.user.name.clone(), user, credential).await
 }
 
 fn validate(user: Option<&str>, credential: &NewCredential) -> Result<(), String> {
@@ -107,7 +114,13 @@ fn validate(user: Option<&str>, credential: &NewCredential) -> Result<(), String
     }
 }
 
-async fn issue(server: &ApiServer, caller: &Caller, user: Option<&str>, credential: NewCredential) -> Reply {
+async fn issue(
+    server: &ApiServer,
+    caller: &Caller,
+    issued_by: String,
+    user: Option<&str>,
+    credential: NewCredential,
+) -> Reply {
     let view = upgraded_view(&server.objects).await?;
     if credential.renewable_seconds.is_some() && view.version() < features::CREDENTIAL_RENEWAL {
         return Err(ApiError::BadRequest(format!(
@@ -138,7 +151,7 @@ async fn issue(server: &ApiServer, caller: &Caller, user: Option<&str>, credenti
         id: credentials::id_of(&fingerprint).into(),
         user: name.into(),
         groups,
-        issued_by: caller.user.name.clone(),
+        issued_by,
         created: lifetime.created,
         expires: lifetime.expires,
         renewable_until,

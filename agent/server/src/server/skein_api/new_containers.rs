@@ -12,6 +12,7 @@ use agent_cluster::clock;
 use agent_cluster::store::{get_shared, list_mentioning};
 use agent_disks::volumes::jobs::Resolve;
 use agent_disks::volumes::run_query_job;
+use agent_members::members::witness;
 use agent_objects::access::{Attributes, Caller};
 use agent_objects::objects::guards::list_shared;
 use agent_objects::objects::unused_claims::Deletion;
@@ -99,6 +100,14 @@ impl ContainerApi<'_> {
     /// Creates the container's volumes, then its pod.
     pub async fn create(&self, request: Value, options: &Options<'_>) -> Result<Written, ApiError> {
         let view = self.server.objects.view(Freshness::Linearizable).await?;
+        if let Some(node) = options.node
+            && witness::is_marked(&view, node)
+        {
+            return Err(ApiError::BadRequest(format!(
+                "{node} is a witness, which runs no containers: use another node, or 'skein run --node any'"
+            )));
+        }
+
         let reference = request["Image"].as_str().unwrap_or("").to_string();
         let can_inspect = !options.node_pulls && !reference.is_empty() && self.may_see_images();
         if !can_inspect && request["HostConfig"]["PublishAllPorts"] == true {

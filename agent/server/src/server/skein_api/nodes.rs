@@ -6,18 +6,21 @@ use agent_cluster::identity::roster;
 use agent_cluster::store::{Attempts, Store, TransactError, TransactionBuilder};
 use agent_disks::images::Images;
 use agent_disks::images::copies::repair;
-use agent_disks::images::copies::report::{self, ReplicatedCopies};
+use agent_disks::images::copies::report;
 use agent_disks::images::copies::survey;
 use agent_disks::images::copies::survey::Survey;
 use agent_members::members::address::{self, MoveError};
 use agent_members::members::eviction_pause;
 use agent_members::members::join::{self, RemoveError};
-use agent_network::network::FabricHandle;
 use agent_objects::objects::{Freshness, no_leader, write_error};
+use agent_operations::obstacles;
 use api::errors::ApiError;
+use api::skein_v1::obstacles::{ObstacleKind, Operation};
 use api::skein_v1::{LocatedNode, NodeData, RemovedNode, SetNodeAddress};
+use control::obstacles::{NodeObservations, Survey as ObstacleSurvey};
 use raft_store::View;
 
+use crate::server::ApiServer;
 use crate::server::http::{self, Reply};
 
 /// The data that only this node has. Works from the local state, so also without a quorum.
@@ -31,6 +34,15 @@ pub async fn last_copies(images: &Images, name: &str) -> Reply {
 
     let last_copies = report::last_copies(&Survey::of(images, view).await, name);
     http::reply(200, &NodeData { is_current, last_copies })
+}
+
+pub async fn obstacles(server: &ApiServer, name: &str, operation: Option<&str>) -> Reply {
+    let Some(operation) = operation.and_then(Operation::parse) else {
+        let names = Operation::ALL.map(Operation::as_str).join(", ");
+        return Err(ApiError::BadRequest(format!("the parameter 'operation' must be one of {names}")));
+    };
+
+    http::reply(200, &obstacles::of_node(&server.images, &server.pings, name, operation).await?)
 }
 
 /// Connects to the member at an address that the member list lacks.
@@ -76,9 +88,10 @@ pub async fn copy_images(images: &Images, name: &str) -> Reply {
     http::reply(200, &repair::drain(images, view, name).await)
 }
 
-pub async fn remove(images: &Images, fabric: &FabricHandle, name: &str, force: bool) -> Reply {
+pub async fn remove(server: &ApiServer, name: &str, force: bool) -> Reply {
+    let ApiServer { images, fabric, .. } = server;
     if !force {
-        check_replicated_volumes(&images.objects.view(Freshness::Linearizable).await?, name)?;
+        check_replicated_volumes(server, name).await?;
     }
 
     match join::remove(&images.cluster, name, force).await {
@@ -100,10 +113,17 @@ pub async fn remove(images: &Images, fabric: &FabricHandle, name: &str, force: b
     http::reply(200, &RemovedNode { removed: name.into(), still_trusted_by })
 }
 
-fn check_replicated_volumes(view: &View, name: &str) -> Result<(), ApiError> {
-    check_member(view, name)?;
+/// The quorum is checked later, together with the removal's transaction.
+async fn check_replicated_volumes(server: &ApiServer, name: &str) -> Result<(), ApiError> {
+    let view = server.objects.view(Freshness::Linearizable).await?;
+    check_member(&view, name)?;
 
-    let volumes = ReplicatedCopies::on(view, name).irreplaceable;
+    let node = name.to_owned();
+    let list = move |survey: &ObstacleSurvey<'_>| survey.obstacles(&node, &NodeObservations::default());
+    let obstacles = obstacles::ask(&server.cluster, &server.pings, &view, Operation::Removal, list).await?;
+
+    let only_copies = obstacles.into_iter().filter(|obstacle| obstacle.kind == ObstacleKind::OnlyGoodCopy);
+    let volumes: Vec<String> = only_copies.map(|obstacle| obstacle.subject).collect();
     if volumes.is_empty() {
         return Ok(());
     }

@@ -74,6 +74,7 @@ pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
             state: state_of(member),
             role,
             no_voter: member.no_voter,
+            witness: member.witness,
             versions: member.versions,
             disk_full: full_disk_nodes.contains(&id) || node.as_ref().is_some_and(full_disks::has_full_disk),
             network_blocked: node.as_ref().is_some_and(agent_operations::node::is_network_blocked),

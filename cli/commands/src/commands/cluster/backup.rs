@@ -25,29 +25,6 @@ use crate::output;
 use report::{print_contents, print_lines, print_list, print_settings, print_status};
 use repository::Repository;
 
-/// Why a node leaves the cluster.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Departure {
-    Retired,
-    Stolen,
-}
-
-/// A warning for a node that is about to leave, if the repository is one of its directories.
-pub(super) async fn repository_warning(client: &Client, name: &str, departure: Departure) -> Option<String> {
-    let BackupStatus { repository, node, .. } = client.fetch(&Endpoint::BackupStatus.path()).await.ok()?;
-    let path = repository.filter(|_| node.as_deref() == Some(name))?;
-
-    let advice = match departure {
-        Departure::Retired => {
-            "before you retire the machine, copy that directory to another node, and run 'skein backup configure' with --repository and --node"
-        }
-        Departure::Stolen => {
-            "the backups are with the thief. Run 'skein backup configure --repository' with a new repository and a new password"
-        }
-    };
-    Some(format!("the backup repository {path} is on \"{name}\": {advice}"))
-}
-
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How long the cluster may be unavailable before a command stops waiting.
 const UNAVAILABLE_TIMEOUT_MS: u64 = 60_000;

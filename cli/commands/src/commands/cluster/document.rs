@@ -6,16 +6,20 @@ mod changes;
 mod fields;
 mod file;
 pub mod fuzzing;
+mod gaps;
 mod install;
 mod live;
 mod local_files;
 mod machines;
 mod model;
 mod packages;
+mod removal;
 mod secrets;
 mod settings;
 mod ssh;
 mod survey;
+mod tools;
+mod upgrade;
 mod values;
 
 use std::io::IsTerminal;
@@ -26,16 +30,19 @@ use api::skein_v1::{Endpoint, MemberState, MemberStatus};
 use clap::Args;
 
 use super::ClusterStatus;
+use super::upgrade::{Pace, node_timeout};
 use crate::client::Client;
 use crate::commands::CommandError;
 use crate::output;
 use changes::Change;
 use fields::{Field, Problem};
 use file::ClusterFile;
+use gaps::Gaps;
 use install::Installation;
 use local_files::Kubeconfig;
-use machines::Step;
+use machines::{Plan, Step};
 use model::Document;
+pub use removal::{Remove, Uninstall};
 use survey::Survey;
 
 /// The exit codes of `skein diff`.
@@ -95,6 +102,9 @@ struct Source {
     /// Without SSH, connect with this context of the kubeconfig [default: its current context].
     #[arg(id = "kubeconfig_context", long = "context", global = true, value_name = "NAME")]
     context: Option<String>,
+    /// Exit with 3 if a machine is down, was not checked, or lacks programs that could not be installed.
+    #[arg(long)]
+    strict: bool,
 }
 
 impl Source {
@@ -110,7 +120,7 @@ impl Source {
 
         if self.no_ssh || document.machines().is_empty() {
             if has_ssh_flag {
-                let message = "--package, --recovery-key, --rejoin and --ssh-config need a list of machines";
+                let message = "--package, --recovery-key, --new-recovery-key, --rejoin and --ssh-config need a list of machines";
                 return Err(file.error(Problem::at("machines", message)));
             }
             self.check_target(file, client).await?;
@@ -136,6 +146,40 @@ impl Source {
         let implicit_name = if self.context.is_none() { cluster_name(client) } else { None };
 
         check_cluster(&file.document, &status, implicit_name).map_err(|problem| file.error(problem))
+    }
+
+    /// For a file whose settings need no SSH: the machines, if they may lack programs and can be checked.
+    async fn survey_for_tools<'a>(
+        &self,
+        document: &'a Document,
+        client: &Client,
+        takes_lock: bool,
+        gaps: &mut Gaps,
+    ) -> Option<(Survey<'a>, Plan)> {
+        if document.machines().is_empty() || !tools::may_be_missing(document, client).await {
+            return None;
+        }
+        if self.no_ssh {
+            eprintln!("Without SSH, the programs for backups and replicated volumes are not installed.");
+            return None;
+        }
+
+        let survey = self.survey(document, takes_lock).await;
+        match survey.and_then(|survey| Ok((survey.plan(None, &[])?, survey))) {
+            Ok((plan, survey)) => {
+                gaps.add_skipped(&survey, &plan);
+                Some((survey, plan))
+            }
+            Err(error) => {
+                output::warn(&format!(
+                    "cannot look for missing programs over SSH, which --no-ssh skips: {error}"
+                ));
+                for machine in document.machines() {
+                    gaps.add_unchecked(&machine.name.0);
+                }
+                None
+            }
+        }
     }
 
     async fn survey<'a>(&self, document: &'a Document, takes_lock: bool) -> Result<Survey<'a>, CommandError> {
@@ -192,7 +236,8 @@ pub struct Diff {
 
 impl Diff {
     pub async fn run(self, client: &Client) -> ExitCode {
-        match self.differences(client).await {
+        let mut gaps = Gaps::default();
+        let code = match self.differences(client, &mut gaps).await {
             Ok(text) if text.is_empty() => ExitCode::SUCCESS,
             Ok(text) => {
                 output::print(&text);
@@ -200,19 +245,39 @@ impl Diff {
             }
             Err(error) => {
                 output::error(&error);
-                EXIT_FAILED.into()
+                return EXIT_FAILED.into();
             }
+        };
+
+        // Standard output has only the diff.
+        if let Some(summary) = gaps.summary() {
+            eprintln!("{summary}");
         }
+        gaps.exit_code(self.source.strict, code)
     }
 
-    async fn differences(&self, client: &Client) -> Result<String, CommandError> {
+    async fn differences(&self, client: &Client, gaps: &mut Gaps) -> Result<String, CommandError> {
         let file = ClusterFile::load(&self.source.file)?;
         if !self.source.needs_ssh(&file, client, false).await? {
-            return preview(&file, Some(client)).await;
+            let mut text = String::new();
+            if let Some((survey, plan)) =
+                self.source.survey_for_tools(&file.document, client, false, gaps).await
+            {
+                text = preview_tools(&survey, &plan, Some(client)).await;
+            }
+
+            gaps.add_down_nodes(client).await;
+            return Ok(text + &preview(&file, Some(client)).await?);
         }
 
         let survey = self.source.survey(&file.document, false).await?;
         let plan = survey.plan(None, &self.source.rejoin)?;
+        let client = survey.cluster_client(&plan)?;
+
+        gaps.add_skipped(&survey, &plan);
+        if let Some(client) = &client {
+            gaps.add_down_nodes(client).await;
+        }
 
         let mut text = String::new();
         for (machine, step) in file.document.machines().iter().zip(&plan.steps) {
@@ -229,9 +294,19 @@ impl Diff {
             text += &changes::diff("recovery-key", "", "# replaced, because an apply was interrupted\n");
         }
 
-        text += &preview(&file, survey.cluster_client(&plan)?.as_ref()).await?;
+        text += &preview_tools(&survey, &plan, client.as_ref()).await;
+        text += &preview(&file, client.as_ref()).await?;
         Ok(text)
     }
+}
+
+async fn preview_tools(survey: &Survey<'_>, plan: &Plan, client: Option<&Client>) -> String {
+    let describe = |shortage: &tools::Shortage| {
+        let title = format!("machine/{}/packages", survey.machine(shortage.index).name);
+        changes::diff(&title, "", &output::yaml(&shortage.packages.as_slice().into()))
+    };
+
+    tools::plan(survey, plan, client).await.iter().map(describe).collect()
 }
 
 async fn preview(file: &ClusterFile, client: Option<&Client>) -> Result<String, CommandError> {
@@ -249,10 +324,22 @@ async fn preview(file: &ClusterFile, client: Option<&Client>) -> Result<String, 
 pub struct Apply {
     #[command(flatten)]
     source: Source,
-    /// The .deb, .rpm or tarball for new machines; several if their systems differ. Nodes are not upgraded.
+    /// The .deb, .rpm or tarball for new machines, and for --upgrade; several if their systems differ.
     #[arg(long = "package", value_name = "FILE", num_args = 1.., conflicts_with = "no_ssh")]
     packages: Vec<PathBuf>,
-    /// Save a new cluster's recovery key in this file [default: skein-ID.recovery-key beside the kubeconfig].
+    /// Also upgrade the existing nodes to these packages, one at a time, while containers keep running.
+    #[arg(long, requires = "packages")]
+    upgrade: bool,
+    /// How long an upgrade waits for each new agent before its node is rolled back, and for the next node to be free to go.
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = node_timeout, requires = "upgrade")]
+    timeout: u64,
+    /// Upgrade a node although its replicated volumes are not healthy.
+    #[arg(long, requires = "upgrade")]
+    allow_degraded: bool,
+    /// Replace the cluster's recovery key, and save the new one. The previous key then decrypts only older snapshots.
+    #[arg(long, conflicts_with = "no_ssh")]
+    new_recovery_key: bool,
+    /// Save a new recovery key in this file [default: skein-ID.recovery-key beside the kubeconfig].
     #[arg(long, value_name = "FILE", conflicts_with = "no_ssh")]
     recovery_key: Option<PathBuf>,
     /// Allow changing or removing the API address, a TLS name or a sign-in provider, which clients may depend on.
@@ -261,41 +348,85 @@ pub struct Apply {
 }
 
 impl Apply {
-    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+    pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
         let file = ClusterFile::load(&self.source.file)?;
-        let installs = !self.packages.is_empty() || self.recovery_key.is_some();
-        if self.source.needs_ssh(&file, client, installs).await? {
-            return self.run_over_ssh(&file).await;
-        }
+        let installs = !self.packages.is_empty() || self.recovery_key.is_some() || self.new_recovery_key;
 
-        let changes = self.plan_settings(&file, Some(client)).await?;
-        if changes.is_empty() {
+        let mut gaps = Gaps::default();
+        let has_changed = if self.source.needs_ssh(&file, client, installs).await? {
+            self.run_over_ssh(&file, &mut gaps).await?
+        } else {
+            self.run_over_api(&file, client, &mut gaps).await?
+        };
+
+        if !has_changed {
             println!("No changes.");
         }
-
-        settings::apply(client, changes).await.map_err(with_resumption_advice)
+        if let Some(summary) = gaps.summary() {
+            println!("{summary}");
+        }
+        Ok(gaps.exit_code(self.source.strict, ExitCode::SUCCESS))
     }
 
-    async fn run_over_ssh(&self, file: &ClusterFile) -> Result<(), CommandError> {
+    /// Returns whether it has changed anything.
+    async fn run_over_api(
+        &self,
+        file: &ClusterFile,
+        client: &Client,
+        gaps: &mut Gaps,
+    ) -> Result<bool, CommandError> {
+        let changes = self.plan_settings(file, Some(client)).await?;
+        let mut has_changes = !changes.is_empty();
+
+        if let Some((survey, plan)) = self.source.survey_for_tools(&file.document, client, true, gaps).await {
+            let shortages = tools::plan(&survey, &plan, Some(client)).await;
+            has_changes |= !shortages.is_empty();
+            tools::install(&survey, &shortages, gaps).await;
+        }
+
+        settings::apply(client, changes).await.map_err(with_resumption_advice)?;
+        gaps.add_down_nodes(client).await;
+        Ok(has_changes)
+    }
+
+    /// Returns whether it has changed anything.
+    async fn run_over_ssh(&self, file: &ClusterFile, gaps: &mut Gaps) -> Result<bool, CommandError> {
         let packages = packages::load_all(&self.packages)?;
         let survey = self.source.survey(&file.document, true).await?;
         let plan = survey.plan(Some(&packages), &self.source.rejoin)?;
-        let changes = self.plan_settings(file, survey.cluster_client(&plan)?.as_ref()).await?;
+        gaps.add_skipped(&survey, &plan);
 
-        if !packages.is_empty() && plan.steps.contains(&Step::Keep) {
-            eprintln!("Existing nodes keep their release: change it with 'skein upgrade'.");
+        // First, because the settings may need the new release.
+        let mut has_upgraded = false;
+        if self.upgrade {
+            let pace = Pace { timeout: self.timeout, allow_degraded: self.allow_degraded };
+            has_upgraded =
+                upgrade::run(&survey, &plan, &packages, pace).await.map_err(with_resumption_advice)?;
+        } else if !packages.is_empty() && plan.steps.contains(&Step::Keep) {
+            eprintln!("Existing nodes keep their release: to change it, add --upgrade.");
         }
 
-        let recovery_key = self.recovery_key.as_deref();
-        let installation =
-            Installation { file, survey: &survey, plan: &plan, packages: &packages, recovery_key };
-        if installation.is_complete() && changes.is_empty() {
-            println!("No changes.");
-            return Ok(());
+        let client = survey.cluster_client(&plan)?;
+        let changes = self.plan_settings(file, client.as_ref()).await?;
+        let shortages = tools::plan(&survey, &plan, client.as_ref()).await;
+
+        let installation = Installation {
+            file,
+            survey: &survey,
+            plan: &plan,
+            packages: &packages,
+            recovery_key: self.recovery_key.as_deref(),
+            replaces_recovery_key: self.new_recovery_key,
+        };
+        let has_changes = !(installation.is_complete() && changes.is_empty() && shortages.is_empty());
+        if has_changes {
+            installation.check_local_files()?;
+            tools::install(&survey, &shortages, gaps).await;
+            installation.run(changes).await.map_err(with_resumption_advice)?;
         }
 
-        installation.check_local_files()?;
-        installation.run(changes).await.map_err(with_resumption_advice)
+        gaps.add_down_nodes(&survey.session(plan.gateway)?.client()).await;
+        Ok(has_changes || has_upgraded)
     }
 
     async fn plan_settings(

@@ -1,20 +1,22 @@
 //! `skein cordon`, `uncordon` and `drain`: prepare a node for maintenance.
 
-use std::collections::BTreeSet;
+mod copies;
+
 use std::time::Duration;
 
-use api::fitness::Cause;
+use api::members::{DRAIN_ANNOTATION, EVACUATION_MARK};
+use api::skein_v1::Endpoint;
 use api::skein_v1::copies::{CopyFailure, DrainProgress};
-use api::skein_v1::{BrokenLinks, Endpoint, MemberState, MemberStatus, QuorumCheck};
+use api::skein_v1::obstacles::{ObstacleKind, Operation, Reaction};
 use api::typed::{DaemonSet, OwnerReference};
 use clap::Args;
 use hyper::Method;
 use portable::clock;
 use serde_json::{Value, json};
 
-use super::ClusterStatus;
-use super::backup::{Departure, repository_warning};
-use crate::client::{Client, decode};
+use super::obstacles::Check;
+use crate::client::Client;
+use crate::commands::docker::volume::replicated::StuckPrimary;
 use crate::commands::docker::volume::{moves, replicated};
 use crate::commands::kubernetes::resources;
 use crate::commands::{CommandError, durations};
@@ -46,7 +48,7 @@ impl NodeNames {
 
     pub async fn uncordon(self, client: &Client) -> Result<(), CommandError> {
         for name in self.names() {
-            set_drained(client, name, false).await?;
+            set_mark(client, name, None).await?;
             println!("node/{name} uncordoned");
         }
         Ok(())
@@ -64,7 +66,7 @@ pub struct DrainOptions {
     /// Do not wait until the node's images are copied to other nodes.
     #[arg(long)]
     skip_images: bool,
-    /// Move the node's volumes to nodes on which their pods fit.
+    /// Move the node's volumes to nodes on which their pods fit, and its copies of replicated volumes to other nodes.
     #[arg(long)]
     move_volumes: bool,
     /// Do not wait until the node's replicated volumes are healthy.
@@ -73,6 +75,45 @@ pub struct DrainOptions {
     /// Only list the pods that would be evicted. Disruption budgets, volumes and images are not checked.
     #[arg(long, value_parser = ["none", "client", "server"], num_args = 0..=1, default_missing_value = "client", require_equals = true, conflicts_with = "move_volumes")]
     dry_run: Option<String>,
+    /// Data that cannot be moved may stay.
+    #[arg(skip)]
+    accepts_loss: bool,
+}
+
+impl DrainOptions {
+    /// For a node that leaves the cluster.
+    pub(super) fn for_removal(force: bool, timeout: Option<u64>, accepts_loss: bool) -> DrainOptions {
+        DrainOptions {
+            force,
+            timeout,
+            skip_images: false,
+            move_volumes: true,
+            allow_degraded: false,
+            dry_run: None,
+            accepts_loss,
+        }
+    }
+
+    fn check<'a>(&self, client: &'a Client, name: &'a str) -> Check<'a> {
+        let operation = if self.move_volumes { Operation::Evacuation } else { Operation::Drain };
+        let check = Check::new(client, name, operation);
+
+        if self.accepts_loss {
+            Check { accepts: |kind| kind.concerns_data() || kind == ObstacleKind::UnhealthyVolume, ..check }
+        } else {
+            check.allowing_degraded(self.allow_degraded)
+        }
+    }
+
+    /// Turns the failure to move data into a warning, if its loss is accepted.
+    fn tolerate(&self, result: Result<(), CommandError>) -> Result<(), CommandError> {
+        match result {
+            Err(CommandError::Failed(reason)) if self.accepts_loss => output::warn(&reason),
+            result => return result,
+        }
+
+        Ok(())
+    }
 }
 
 #[derive(Debug, Args)]
@@ -99,10 +140,10 @@ impl Drain {
 }
 
 /// Sets or clears a node's drain mark.
-pub(super) async fn set_drained(client: &Client, name: &str, drained: bool) -> Result<(), CommandError> {
+pub(super) async fn set_mark(client: &Client, name: &str, mark: Option<&str>) -> Result<(), CommandError> {
     let patch = json!({
-        "metadata": {"annotations": {"skein.dev/drain": if drained { json!("true") } else { Value::Null }}},
-        "spec": {"unschedulable": if drained { json!(true) } else { Value::Null }},
+        "metadata": {"annotations": {DRAIN_ANNOTATION: mark}},
+        "spec": {"unschedulable": mark.is_some().then_some(true)},
     });
     let path = format!("/api/v1/nodes/{name}");
     client
@@ -138,45 +179,34 @@ const COPY_RETRY_MS: u64 = 10_000;
 const COPY_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) async fn drain(client: &Client, name: &str, options: &DrainOptions) -> Result<(), CommandError> {
-    let result = vacate(client, name, options).await;
+    let result = if options.dry_run.as_deref().is_some_and(|mode| mode != "none") {
+        preview(client, name, options).await
+    } else {
+        vacate(client, name, options).await.map(|evicted_count| {
+            println!(
+                "\"{name}\" is drained: {evicted_count} pods evicted. Run 'skein node undrain {name}' to make it schedulable again."
+            );
+        })
+    };
 
-    // Last, because the vote may have moved meanwhile. A user may drain without the right to read the status.
-    if let Ok(status) = client.poll(&Endpoint::ClusterStatus.path()).await.and_then(decode)
-        && let Some(warning) = quorum_warning(&status, name)
-    {
-        output::warn(&warning);
+    // Last, because the vote may have moved meanwhile.
+    let answer = Check::new(client, name, Operation::Drain).ask().await.unwrap_or_default();
+    if let Some(loss) = answer.obstacles.iter().find(|obstacle| obstacle.kind.ends_quorum()) {
+        output::warn(&format!(
+            "the cluster loses its quorum if \"{name}\" goes down now: {}. Check the voters with 'skein node ls' and 'skein doctor' first",
+            loss.subject
+        ));
     }
 
     result
 }
 
-fn quorum_warning(status: &ClusterStatus, name: &str) -> Option<String> {
-    let is_available = |member: &&MemberStatus| {
-        member.state == MemberState::Alive
-            && !member.disk_full
-            && !member.unfit_cause().is_some_and(Cause::is_stale)
-    };
-    let available: BTreeSet<String> =
-        status.members.iter().filter(is_available).map(|member| member.name.clone()).collect();
-    let voters: BTreeSet<String> = status.voters.iter().cloned().collect();
-
-    let mut broken = BrokenLinks::new();
-    for member in &status.members {
-        broken.extend(member.unreachable_nodes.iter().map(|peer| (member.name.clone(), peer.clone())));
-    }
-
-    let QuorumCheck { holds, summary } =
-        QuorumCheck::with_links(name, &voters, &(&voters - &available), &broken);
-    (voters.contains(name) && !holds).then(|| {
-        format!("the cluster loses its quorum if \"{name}\" goes down now: {summary}. Check the voters with 'skein node ls' first")
-    })
-}
-
-async fn vacate(client: &Client, name: &str, options: &DrainOptions) -> Result<(), CommandError> {
-    if options.dry_run.as_deref().is_some_and(|mode| mode != "none") {
-        return preview(client, name, options.force).await;
-    }
-
+/// Returns the number of evicted pods.
+pub(super) async fn vacate(
+    client: &Client,
+    name: &str,
+    options: &DrainOptions,
+) -> Result<usize, CommandError> {
     let started_ms = clock::millis();
     let timeout_error = |seconds: u64, what: &str| {
         CommandError::Timeout(format!(
@@ -192,32 +222,39 @@ async fn vacate(client: &Client, name: &str, options: &DrainOptions) -> Result<(
     let seconds = options.timeout.unwrap_or(0);
     let move_volumes = async |skips_refused| {
         let move_all = async {
-            let planned_moves = moves::plan_all(client, name, skips_refused).await?;
+            let planned_moves = moves::plan_all(client, name, skips_refused || options.accepts_loss).await?;
             check_controllers(client, name, options.force).await?;
             moves::move_all(client, planned_moves).await
         };
 
         let result = tokio::time::timeout(remaining_time(seconds), move_all).await;
-        result.map_err(|_| {
+        result.map(|result| options.tolerate(result)).map_err(|_| {
             CommandError::Timeout(format!(
                 "draining \"{name}\" timed out after {seconds} s: a volume is still being moved. Run the command again to continue"
             ))
         })?
     };
 
+    // The checks would wait for an agent that is not running.
+    client.get("/version").await?;
+
+    let check = options.check(client, name);
+    let moves_copies = options.move_volumes && copies::are_movable(client, name).await;
+
     // Before the node is cordoned, so that the pods of a failed move can start there again.
     if options.move_volumes {
+        check.refuse(&check.current().await?)?;
         move_volumes(options.force).await?;
     }
 
     // The pods of a replicated volume can start on another node only if the copy there is in sync.
-    if !options.allow_degraded {
-        check_controllers(client, name, options.force).await?;
-        replicated::wait_until_healthy(client, name, remaining_time(seconds)).await?;
-    }
+    check_controllers(client, name, options.force).await?;
+    let obstacles = check.pass(remaining_time(seconds)).await?;
+    check.warn(obstacles.iter().filter(|obstacle| !obstacle.kind.ends_quorum()));
 
+    let mark = if moves_copies { EVACUATION_MARK } else { "true" };
     let eviction_result =
-        tokio::time::timeout(remaining_time(seconds), evict_pods(client, name, options.force)).await;
+        tokio::time::timeout(remaining_time(seconds), evict_pods(client, name, mark, options.force)).await;
     let evicted_count =
         eviction_result.map_err(|_| timeout_error(seconds, "pods are still running on the node"))??;
 
@@ -228,13 +265,23 @@ async fn vacate(client: &Client, name: &str, options: &DrainOptions) -> Result<(
 
     let handover = replicated::move_primaries_away(client, name);
     let handover_result = tokio::time::timeout(remaining_time(seconds), handover).await;
-    handover_result
+    let stuck_primaries = handover_result
         .map_err(|_| timeout_error(seconds, "it is still the primary of a replicated volume"))??;
-
-    moves::warn_about_remaining(client, name).await;
-    if let Some(warning) = repository_warning(client, name, Departure::Retired).await {
-        output::warn(&warning);
+    for StuckPrimary { reason, .. } in &stuck_primaries {
+        let message = format!("a replicated volume keeps its primary on \"{name}\": {reason}");
+        if moves_copies && !options.accepts_loss {
+            return Err(CommandError::Failed(message));
+        }
+        output::warn(&message);
     }
+
+    if moves_copies {
+        let wait =
+            tokio::time::timeout(remaining_time(seconds), copies::wait_until_moved(check, &stuck_primaries));
+        wait.await
+            .map_err(|_| timeout_error(seconds, "the new copy of a replicated volume is incomplete"))??;
+    }
+    moves::warn_about_remaining(client, name).await;
 
     if !options.skip_images {
         let (seconds, time_limit) = match options.timeout {
@@ -242,20 +289,30 @@ async fn vacate(client: &Client, name: &str, options: &DrainOptions) -> Result<(
             None => (IMAGE_TIMEOUT_SECONDS, Duration::from_secs(IMAGE_TIMEOUT_SECONDS)),
         };
         let copy_result = tokio::time::timeout(time_limit, copy_images(client, name)).await;
-        copy_result.map_err(|_| timeout_error(seconds, "not all of its images are on other nodes yet"))??;
+        let copy_result = copy_result
+            .map_err(|_| timeout_error(seconds, "not all of its images are on other nodes yet"))?;
+        options.tolerate(copy_result)?;
     }
 
-    println!(
-        "\"{name}\" is drained: {evicted_count} pods evicted. Run 'skein node undrain {name}' to make it schedulable again."
-    );
-
-    Ok(())
+    Ok(evicted_count)
 }
 
 /// Sends no eviction, because an older agent might not treat it as a dry run.
-async fn preview(client: &Client, name: &str, force: bool) -> Result<(), CommandError> {
+async fn preview(client: &Client, name: &str, options: &DrainOptions) -> Result<(), CommandError> {
     client.get(&resources::path(resources::kind("node")?, "", name)).await?;
-    check_controllers(client, name, force).await?;
+    check_controllers(client, name, options.force).await?;
+
+    let check = options.check(client, name);
+    let obstacles = check.ask().await.unwrap_or_default().obstacles;
+    check.warn(obstacles.iter().filter(|obstacle| !obstacle.kind.ends_quorum()));
+
+    for obstacle in &obstacles {
+        match check.reaction(obstacle) {
+            Reaction::Refuse => output::warn(&format!("the drain would fail: {}", obstacle.with_remedy())),
+            Reaction::Wait => output::warn(&format!("the drain would wait while {}", obstacle.message)),
+            Reaction::Clear | Reaction::Warn | Reaction::Ignore => {}
+        }
+    }
 
     println!("node/{name} cordoned (dry run)");
     for pod in pods_of(client, name).await?.iter().filter(|pod| !has_ended(pod)) {
@@ -360,7 +417,7 @@ fn has_ended(pod: &Value) -> bool {
 }
 
 /// Unless forced, fails if an eviction would delete a pod that nothing recreates.
-async fn check_controllers(client: &Client, name: &str, force: bool) -> Result<(), CommandError> {
+pub(super) async fn check_controllers(client: &Client, name: &str, force: bool) -> Result<(), CommandError> {
     let mut pods = pods_of(client, name).await?;
     pods.retain(|pod| {
         !has_ended(pod) && pod["metadata"]["ownerReferences"].as_array().is_none_or(Vec::is_empty)
@@ -389,9 +446,9 @@ async fn check_controllers(client: &Client, name: &str, force: bool) -> Result<(
 }
 
 /// Cordons the node and evicts its pods. Returns the number evicted.
-async fn evict_pods(client: &Client, name: &str, force: bool) -> Result<usize, CommandError> {
+async fn evict_pods(client: &Client, name: &str, mark: &str, force: bool) -> Result<usize, CommandError> {
     check_controllers(client, name, force).await?;
-    set_drained(client, name, true).await?;
+    set_mark(client, name, Some(mark)).await?;
 
     // The pods are listed after cordoning, so the list includes every pod bound before that.
     let mut evicted_count = 0;

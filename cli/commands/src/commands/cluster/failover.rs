@@ -96,6 +96,7 @@ fn details(node: &NodeForecast) -> Vec<String> {
     if !node.quorum.holds && !node.is_down {
         lines.push("The quorum is lost: nothing can be changed or replaced until a voter returns".into());
     }
+    lines.extend(node.broken_links.clone());
 
     lines.extend(node.workloads.iter().map(workload));
 

@@ -3,14 +3,15 @@
 use std::net::{IpAddr, SocketAddr};
 
 use api::skein_v1::copies::LastCopies;
-use api::skein_v1::{Endpoint, EvictionResumed, LocatedNode, NodeData, RemovedNode};
+use api::skein_v1::obstacles::{ObstacleKind, Operation};
+use api::skein_v1::{Endpoint, EvictionResumed, LocatedNode, RemovedNode};
 use api::typed::{Job, OwnerReference, StatefulSet};
 use clap::Subcommand;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::backup::Departure;
-use super::drain::{DrainOptions, drain, pods_of, set_drained};
+use super::drain::{DrainOptions, drain, pods_of, set_mark};
+use super::obstacles::Check;
 use super::reboot::{self, Reboot};
 use super::{ClusterStatus, member_table, rotation};
 use crate::client::{Client, ClientError, escape};
@@ -23,6 +24,13 @@ use crate::platform::{self, NodePaths, ResetPreview};
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// Attempts to update a Node that the leader updates too.
 const MAX_ATTEMPTS: usize = 5;
+
+/// Why a node leaves the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Departure {
+    Retired,
+    Stolen,
+}
 
 #[derive(Debug, Subcommand)]
 pub enum Node {
@@ -128,7 +136,7 @@ impl Node {
             }
             Node::Drain { name, options } => drain(client, &name, &options).await?,
             Node::Undrain { name } => {
-                set_drained(client, &name, false).await?;
+                set_mark(client, &name, None).await?;
                 println!("\"{name}\" is schedulable again.");
             }
             Node::Reboot(reboot) => reboot.run(client).await?,
@@ -180,7 +188,7 @@ async fn preview_reset(paths: NodePaths) -> Vec<String> {
         Ok(ResetPreview::AgentRunning(socket)) => {
             let client = Client::local(socket);
             match client.fetch::<ClusterStatus>(&Endpoint::ClusterStatus.path()).await {
-                Ok(status) => last_copies(&client, &status.node, Departure::Retired).await,
+                Ok(status) => removal_warnings(&client, &status.node, Departure::Retired).await,
                 Err(error) => vec![unchecked_warning(&error)],
             }
         }
@@ -188,11 +196,10 @@ async fn preview_reset(paths: NodePaths) -> Vec<String> {
     }
 }
 
-/// Warnings about the images and volumes that only this node has.
-async fn last_copies(client: &Client, name: &str, departure: Departure) -> Vec<String> {
-    let path = Endpoint::LastCopies(name).path();
-    let data: NodeData<LastCopies> = match client.fetch(&path).await {
-        Ok(data) => data,
+/// Warnings about what the cluster loses with a node.
+async fn removal_warnings(client: &Client, name: &str, departure: Departure) -> Vec<String> {
+    let answer = match Check::new(client, name, Operation::Removal).ask().await {
+        Ok(answer) => answer,
         // There is no such member.
         Err(ClientError::Api { code: 400, .. }) => return Vec::new(),
         Err(ClientError::Api { code: 404, .. }) => {
@@ -201,10 +208,21 @@ async fn last_copies(client: &Client, name: &str, departure: Departure) -> Vec<S
         Err(error) => return vec![unchecked_warning(&error)],
     };
 
-    let mut warnings = data.last_copies.warnings(name);
-    if data.is_current {
-        warnings.extend(super::backup::repository_warning(client, name, departure).await);
-    } else {
+    let mut warnings = LastCopies::among(&answer.obstacles).warnings(name);
+    for obstacle in &answer.obstacles {
+        let is_listed = LastCopies::among(std::slice::from_ref(obstacle)) != LastCopies::default();
+
+        if obstacle.kind == ObstacleKind::BackupDirectory && departure == Departure::Stolen {
+            warnings.push(format!(
+                "{}: the backups are with the thief. Run 'skein backup configure --repository' with a new repository and a new password",
+                obstacle.message
+            ));
+        } else if !is_listed && !Operation::Removal.is_stopped_by(obstacle.kind) {
+            warnings.push(obstacle.with_remedy());
+        }
+    }
+
+    if !answer.is_current {
         warnings.push("could not check recently added images and volumes: the cluster has no quorum".into());
     }
 
@@ -219,7 +237,7 @@ async fn remove(client: &Client, name: &str, force: bool, departure: Departure) 
     client.get("/version").await?;
 
     // Read both first, because removing the node deletes its records.
-    let (pods, warnings) = tokio::join!(pods_of(client, name), last_copies(client, name, departure));
+    let (pods, warnings) = tokio::join!(pods_of(client, name), removal_warnings(client, name, departure));
     for warning in warnings.iter() {
         output::warn(warning);
     }
@@ -230,12 +248,7 @@ async fn remove(client: &Client, name: &str, force: bool, departure: Departure) 
         "\"{name}\" is no longer a member of the cluster. Existing join tokens are now invalid: create a new one with 'skein token create'."
     );
 
-    if !removal.still_trusted_by.is_empty() {
-        output::warn(&format!(
-            "these nodes did not respond, and accept the WireGuard key of \"{name}\" until their agents reach the cluster again: {}",
-            removal.still_trusted_by.join(", ")
-        ));
-    }
+    warn_about_trust(name, &removal);
 
     if pods.unwrap_or_default().iter().any(runs_at_most_once) {
         println!(
@@ -249,6 +262,15 @@ async fn remove(client: &Client, name: &str, force: bool, departure: Departure) 
     }
 
     Ok(())
+}
+
+pub(super) fn warn_about_trust(name: &str, removal: &RemovedNode) {
+    if !removal.still_trusted_by.is_empty() {
+        output::warn(&format!(
+            "these nodes did not respond, and accept the WireGuard key of \"{name}\" until their agents reach the cluster again: {}",
+            removal.still_trusted_by.join(", ")
+        ));
+    }
 }
 
 /// Whether this is an unfinished pod of a StatefulSet or a Job.

@@ -289,16 +289,6 @@ pub async fn window(client: &Client, words: &[String]) -> Result<(), CommandErro
     Ok(())
 }
 
-/// Fails while a run is in progress. An agent without the route has none.
-pub async fn ensure_idle(client: &Client) -> Result<(), String> {
-    let status: RebootStatus = client.fetch(&Endpoint::GetReboot.path()).await.unwrap_or_default();
-    if status.run.is_some_and(|run| run.is_running()) {
-        return Err(format!("a reboot is in progress. {FOLLOW_HINT}"));
-    }
-
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

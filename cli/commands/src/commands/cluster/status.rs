@@ -227,7 +227,8 @@ pub(super) fn member_table(status: &ClusterStatus, nodes: Option<&Value>) -> Str
             state += ", cannot start pods";
         }
 
-        let mut row = [member.name.as_str(), &state, member.role.as_str(), &member.address, &member.pod_cidr]
+        let role = format!("{}{}", member.role.as_str(), if member.witness { ", witness" } else { "" });
+        let mut row = [member.name.as_str(), &state, &role, &member.address, &member.pod_cidr]
             .map(String::from)
             .to_vec();
         if let Some(nodes) = nodes {

@@ -13,15 +13,16 @@ use std::time::Duration;
 
 use api::fitness::Cause;
 use api::members::UNTIL_ANNOTATION;
+use api::skein_v1::obstacles::Operation;
 use api::skein_v1::{Endpoint, MemberState};
 use clap::Args;
 use hyper::Method;
 use portable::clock;
 use serde_json::{Value, json};
 
+use super::obstacles::Check;
 use super::{ClusterStatus, recovery};
 use crate::client::{Client, decode, escape};
-use crate::commands::docker::volume::replicated;
 use crate::commands::{CommandError, durations, pods};
 
 const PODS_PATH: &str = "/api/v1/namespaces/kube-system/pods";
@@ -38,18 +39,25 @@ pub struct Upgrade {
     /// The new binary, or a .deb, .rpm or .tar.gz that contains it. A mixed cluster needs one file for each architecture.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// How long to wait for each new agent before its node is rolled back, and for replicated volumes to become healthy.
-    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = node_timeout)]
-    timeout: u64,
+    #[command(flatten)]
+    pace: Pace,
     /// Directory for the snapshot that is taken before the upgrade.
     #[arg(long, value_name = "DIRECTORY", default_value = "/var/lib/skein/backups")]
     backups: PathBuf,
-    /// Do not wait until a node's replicated volumes are healthy.
-    #[arg(long)]
-    allow_degraded: bool,
 }
 
-fn node_timeout(text: &str) -> Result<u64, String> {
+// When an upgrade may restart the agent of the next node.
+#[derive(Debug, Clone, Copy, Args)]
+pub struct Pace {
+    /// How long to wait for each new agent before its node is rolled back, and for replicated volumes to become healthy.
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = node_timeout)]
+    pub timeout: u64,
+    /// Do not wait until a node's replicated volumes are healthy.
+    #[arg(long)]
+    pub allow_degraded: bool,
+}
+
+pub(super) fn node_timeout(text: &str) -> Result<u64, String> {
     let seconds = durations::seconds(text)?;
     if (1..=86_400).contains(&seconds) {
         Ok(seconds)
@@ -68,7 +76,9 @@ impl Upgrade {
         let binaries =
             self.files.iter().map(|file| image::read_binary(file)).collect::<Result<Vec<_>, _>>()?;
         remove_finished_pod(client).await.map_err(refusal)?;
-        super::reboot::ensure_idle(client).await.map_err(refusal)?;
+        let own_status: ClusterStatus = client.fetch(&Endpoint::ClusterStatus.path()).await?;
+        let check = Check::new(client, &own_status.node, Operation::Upgrade);
+        check.refuse(&check.ask().await?.obstacles).map_err(|error| refusal(error.to_string()))?;
 
         let status = retry_for(10, async || healthy_status(client).await).await.map_err(refusal)?;
         let architectures = architectures(client, &status).await?;
@@ -92,7 +102,7 @@ impl Upgrade {
         let mut images = BTreeMap::new();
         for (architecture, (id, archive)) in archives {
             let image = format!("localhost/{POD_NAME}:{id:.12}");
-            self.mark_upgrading(client, local_node).await.map_err(refusal)?;
+            self.pace.mark_upgrading(client, local_node).await.map_err(refusal)?;
             let load_result = client
                 .request_json(
                     Method::POST,
@@ -195,22 +205,13 @@ impl Upgrade {
             };
 
             eprintln!("Node {} of {}, {name}…", upgraded_count + 1, names.len());
-            if !self.allow_degraded {
-                let timeout = Duration::from_secs(self.recovery_timeout());
-                let result = replicated::wait_until_healthy(client, name, timeout).await;
-                result.map_err(|error| stop_error(error.to_string()))?;
-            }
 
             let pod = pod(name);
-            self.mark_upgrading(client, name).await.map_err(stop_error)?;
-
-            let upgrade = async {
+            let step = async || {
                 println!("{name}: {}", self.run_step(client, &pod).await?);
-                retry_for(self.recovery_timeout(), async || healthy_status(client).await).await
+                Ok(())
             };
-            let upgrade = upgrade.await;
-            unmark_upgrading(client, name).await;
-            upgrade.map_err(stop_error)?;
+            self.pace.restart_agent(client, name, step).await.map_err(stop_error)?;
         }
 
         if names.len() > 1 {
@@ -218,24 +219,6 @@ impl Upgrade {
         }
 
         Ok(())
-    }
-
-    /// Seconds to wait for a node's upgrade pod.
-    fn step_timeout(&self) -> u64 {
-        2 * self.timeout + EXTRA_SECONDS
-    }
-
-    /// Seconds to wait for a healthy cluster after that.
-    fn recovery_timeout(&self) -> u64 {
-        self.timeout.max(30)
-    }
-
-    /// Gives a node more time before it counts as dead. The mark outlasts the longest step, which continues if this command is
-    /// interrupted, and then expires.
-    async fn mark_upgrading(&self, client: &Client, node: &str) -> Result<(), String> {
-        let until = clock::wall() + Duration::from_secs(self.step_timeout() + self.recovery_timeout());
-        let result = annotate(client, node, json!(format!("{until:.0}"))).await;
-        result.map_err(|error| format!("could not mark {node} as being upgraded: {error}"))
     }
 
     /// Runs a node's upgrade pod and returns its output.
@@ -249,7 +232,7 @@ impl Upgrade {
                 return remove_finished_pod(client).await.and(Err(explain_refusal(error.to_string())));
             }
         };
-        let ended_pod = retry_for(self.step_timeout(), async || match client.poll(path).await {
+        let ended_pod = retry_for(self.pace.step_timeout(), async || match client.poll(path).await {
             Ok(pod) if pod["metadata"]["uid"] != created_pod["metadata"]["uid"] => Ok(None),
             Ok(pod) if has_ended(&pod) => Ok(Some(pod)),
             Ok(pod) => Err(pods::startup_problem(&pod)
@@ -293,7 +276,7 @@ impl Upgrade {
         let line = r#"own=/own; [ -e $own ] || own=/skein; exec chroot /machine sh -c "`cat /step.sh`" step "$0" "$@" </skein 3<$own 2>&1"#;
         let container = json!({
             "name": "step", "image": image, "imagePullPolicy": "Never", "securityContext": {"privileged": true}, "volumeMounts": mounts,
-            "command": ["/bin/sh", "-c", line, client.socket().map(|path| path.to_string_lossy()), self.timeout.to_string(), has_stand_in.to_string()],
+            "command": ["/bin/sh", "-c", line, client.socket().map(|path| path.to_string_lossy()), self.pace.timeout.to_string(), has_stand_in.to_string()],
         });
         let spec = json!({
             "nodeName": node, "restartPolicy": "Never", "hostNetwork": true, "hostPID": true, "tolerations": [{"operator": "Exists"}],
@@ -301,6 +284,53 @@ impl Upgrade {
         });
 
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": POD_NAME}, "spec": spec})
+    }
+}
+
+impl Pace {
+    /// Waits until the node may go, runs a step that restarts its agent, and waits until the cluster is healthy again.
+    pub(super) async fn restart_agent(
+        self,
+        client: &Client,
+        node: &str,
+        step: impl AsyncFnOnce() -> Result<(), String>,
+    ) -> Result<(), String> {
+        let check = Check::new(client, node, Operation::Upgrade).allowing_degraded(self.allow_degraded);
+        let timeout = Duration::from_secs(self.recovery_timeout());
+        let pass = async || check.pass(timeout).await.map_err(|error| error.to_string());
+
+        pass().await?;
+        self.mark_upgrading(client, node).await?;
+
+        let restart = async {
+            // Other operations see the mark from now on, but one may have begun just before.
+            check.warn(&pass().await?);
+
+            step().await?;
+            retry_for(self.recovery_timeout(), async || healthy_status(client).await).await
+        };
+        let result = restart.await;
+
+        unmark_upgrading(client, node).await;
+        result.map(drop)
+    }
+
+    /// Seconds to wait for a node's upgrade pod.
+    fn step_timeout(self) -> u64 {
+        2 * self.timeout + EXTRA_SECONDS
+    }
+
+    /// Seconds to wait for a healthy cluster after that.
+    fn recovery_timeout(self) -> u64 {
+        self.timeout.max(30)
+    }
+
+    /// Gives a node more time before it counts as dead. The mark outlasts the longest step, which continues if this command is
+    /// interrupted, and then expires.
+    async fn mark_upgrading(self, client: &Client, node: &str) -> Result<(), String> {
+        let until = clock::wall() + Duration::from_secs(self.step_timeout() + self.recovery_timeout());
+        let result = annotate(client, node, json!(format!("{until:.0}"))).await;
+        result.map_err(|error| format!("could not mark {node} as being upgraded: {error}"))
     }
 }
 

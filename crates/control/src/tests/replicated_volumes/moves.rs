@@ -128,3 +128,61 @@ fn volumes_of_a_pod_converge_on_two_nodes() {
     assert_eq!(nodes_of(&fixture, "data"), nodes_of(&fixture, "log"));
     assert_eq!(fixture.event_count("ReplacingCopy"), 1);
 }
+
+fn evacuate(fixture: &mut Fixture, node: &str) {
+    set_cordoned(fixture, &[node], true);
+    fixture.change("Node", node, |node| {
+        node.set_annotation(api::members::DRAIN_ANNOTATION, api::members::EVACUATION_MARK)
+    });
+    fixture.settle();
+}
+
+#[test]
+fn evacuation_replaces_a_secondary_once_a_node_has_room() {
+    let mut fixture = database();
+    set_cordoned(&mut fixture, &["b"], true);
+    assert_eq!(request(&fixture, "data"), None, "a plain drain leaves the copy");
+
+    publish_space(&mut fixture, "c", 0);
+    evacuate(&mut fixture, "b");
+    assert_eq!(request(&fixture, "data"), None);
+
+    publish_space(&mut fixture, "c", 100 * GIB);
+    fixture.advance(10);
+    carry_out(&mut fixture, "data", &Request::Replace("c".into()));
+    assert_eq!(pod_node(&fixture), "a");
+}
+
+#[test]
+fn evacuation_of_a_primary_switches_first() {
+    let mut fixture = database();
+    evacuate(&mut fixture, "a");
+    assert_eq!(request(&fixture, "data"), None);
+
+    fixture.delete("Pod", "db-0", None);
+    fixture.settle();
+    carry_out(&mut fixture, "data", &Request::Handover);
+    carry_out(&mut fixture, "data", &Request::Replace("c".into()));
+    assert_eq!(nodes_of(&fixture, "data"), ["b", "c"]);
+}
+
+#[test]
+fn evacuation_does_not_wait_for_a_dead_node() {
+    let mut fixture = database();
+    set_health(&mut fixture, "b", Health::Dead);
+    assert_eq!(request(&fixture, "data"), None);
+
+    evacuate(&mut fixture, "b");
+    assert_eq!(request(&fixture, "data"), Some(Request::Replace("c".into())));
+}
+
+#[test]
+fn witness_gets_no_copy() {
+    let mut fixture = database();
+    fixture.change("Node", "c", |node| node.set_label(api::members::WITNESS, "true"));
+    move_to(&mut fixture, "data", "c");
+    assert_eq!(request(&fixture, "data"), None);
+
+    evacuate(&mut fixture, "b");
+    assert_eq!(request(&fixture, "data"), None);
+}

@@ -448,6 +448,8 @@ pub(super) fn choose_target<'a>(
             Some("it is not ready".to_string())
         } else if node.name == record.from {
             None
+        } else if node.is_witness {
+            Some("it is a witness".into())
         } else if node.is_cordoned {
             Some("it is cordoned".into())
         } else if node.volumes_dir().is_none() {

@@ -69,6 +69,8 @@ pub fn plan<'a>(cx: &Context<'a>, group: &mut Group<'a>, step: &mut Step) {
         let record = &group.volumes[index].next;
         if record.lost_since.is_some() || record.stalled_since.is_some() {
             replace_lost(cx, group, index, step);
+        } else if nodes::is_evacuated(cx, &record.secondary.node) {
+            leave_evacuated_node(cx, group, index, step);
         } else if record.is_primary_chosen() {
             let node = record.secondary.node.clone();
             request_copy(cx, group, index, &node, step);
@@ -108,7 +110,10 @@ fn replace_lost<'a>(cx: &Context<'a>, group: &mut Group<'a>, index: usize, step:
     if volume.next.lost_since.is_none() {
         // The primary may be the cause of a stall. The last complete copy is not emptied on such a guess.
         candidates.retain(|node| record.retired.first().is_none_or(|retired| retired != node));
-    } else if candidates.is_empty() && nodes::state(cx.cache, old_node) == NodeState::Working {
+    } else if candidates.is_empty()
+        && nodes::state(cx.cache, old_node) == NodeState::Working
+        && !nodes::is_evacuated(cx, old_node)
+    {
         candidates.push(old_node);
     }
 
@@ -121,12 +126,37 @@ fn replace_lost<'a>(cx: &Context<'a>, group: &mut Group<'a>, index: usize, step:
     }
 }
 
+/// The old files stay until the new copy is in sync.
+fn leave_evacuated_node<'a>(cx: &Context<'a>, group: &mut Group<'a>, index: usize, step: &mut Step) {
+    let volume = &group.volumes[index];
+    let record = volume.stored;
+
+    // Until all of a pod's volumes have switched, it may need the old node for each of them.
+    let is_switching = |other: &Volume<'_>| {
+        other.next.destination.is_some() || other.stored.primary.node == record.secondary.node
+    };
+    if group.volumes.iter().any(is_switching) {
+        return;
+    }
+
+    let inventory = Inventory::of(cx);
+    let space = Space::of_copy(volume.cached.object(), record.size);
+    let candidates = inventory.rank(&space, Some(&record.primary.node), &preferences(group));
+
+    let requested = candidates.iter().find(|node| is_requested(record, node));
+    match requested.or(candidates.first()) {
+        Some(node) => request_copy(cx, group, index, node, step),
+        None => super::check_again(cx, super::RECHECK_INTERVAL, step),
+    }
+}
+
 /// Whether the secondary has been lost for long enough.
 fn is_given_up(cx: &Context<'_>, record: &Record, is_empty: bool, step: &mut Step) -> bool {
     let node = &record.secondary.node;
     let is_dead = nodes::is_lost(cx.cache, node);
     let is_worthless = record.secondary.has_deleted_files() || record.is_primary_chosen();
-    if is_worthless || (is_dead && (is_empty || !nodes::is_member(cx, node))) {
+    if is_worthless || nodes::is_evacuated(cx, node) || (is_dead && (is_empty || !nodes::is_member(cx, node)))
+    {
         return true;
     }
 

@@ -73,9 +73,16 @@ impl Host<'_> {
     fn free_bytes(&self, directory: &str) -> Result<u64, &str> {
         const UNREPORTED: &str = "it has not reported its capacity yet";
 
+        if api::members::is_witness(&self.node) {
+            return Err("it is a witness");
+        }
+        if api::members::is_evacuated(&self.node) {
+            return Err("its volumes are being moved away");
+        }
         if !self.is_ready {
             return Err("it is not ready");
         }
+
         let capacity = self.capacity.as_ref().ok_or(UNREPORTED)?;
         if let Some(problem) = &capacity.problem {
             return Err(problem);
@@ -103,7 +110,9 @@ impl Host<'_> {
         let lacks_directory = |capacity: &Capacity| {
             capacity.problem.is_none() && space.0.keys().any(|path| !capacity.directories.contains_key(path))
         };
-        self.is_ready && self.capacity.as_ref().is_none_or(lacks_directory)
+        self.is_ready
+            && !api::members::is_witness(&self.node)
+            && self.capacity.as_ref().is_none_or(lacks_directory)
     }
 
     fn accepts(&self, pods: &[&Object]) -> bool {
@@ -214,16 +223,30 @@ impl<'a> Inventory<'a> {
 
         let usable_count = self.hosts.values().filter(|host| host.check(space).is_ok()).take(2).count();
         if usable_count < 2 {
-            return Err(format!("fewer than two nodes can hold a copy ({})", self.quote_refusals(space)));
+            return Err(format!(
+                "fewer than two nodes can hold a copy ({})",
+                self.quote_refusals(space, &[])
+            ));
         }
 
         Ok(())
     }
 
-    fn quote_refusals(&self, space: &Space) -> String {
+    /// Succeeds if a node other than these two can hold a copy. The error has each node's reason.
+    pub fn check_third_node(&self, space: &Space, holders: [&str; 2]) -> Result<(), String> {
+        let mut others = self.hosts.iter().filter(|(name, _)| !holders.contains(&name.as_str()));
+        if others.any(|(_, host)| host.check(space).is_ok()) {
+            Ok(())
+        } else {
+            Err(self.quote_refusals(space, &holders))
+        }
+    }
+
+    fn quote_refusals(&self, space: &Space, excluded: &[&str]) -> String {
+        let hosts = self.hosts.iter().filter(|(name, _)| !excluded.contains(&name.as_str()));
         let refusal =
             |(name, host): (&String, &Host<'_>)| Some(format!("{name}: {}", host.check(space).err()?));
-        let mut refusals: Vec<String> = self.hosts.iter().filter_map(refusal).collect();
+        let mut refusals: Vec<String> = hosts.filter_map(refusal).collect();
 
         if refusals.is_empty() {
             return "the cluster has no other node".into();

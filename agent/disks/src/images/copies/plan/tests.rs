@@ -2,13 +2,18 @@
 
 use super::*;
 
-/// Nodes named by one letter, followed by `c` if cordoned and `d` if down.
+/// Nodes named by one letter, followed by `c` if cordoned, `d` if down and `w` for a witness.
 fn nodes(text: &str) -> Nodes {
     let node = |(word, id): (&str, u64)| {
         let (name, flags) = word.split_at(1);
         (
             name.to_string(),
-            Node { id: NodeId(id), is_up: !flags.contains('d'), is_cordoned: flags.contains('c') },
+            Node {
+                id: NodeId(id),
+                is_up: !flags.contains('d'),
+                is_cordoned: flags.contains('c'),
+                is_witness: flags.contains('w'),
+            },
         )
     };
 
@@ -175,4 +180,15 @@ fn copy_is_surplus_only_beside_two_confirmed_holders_that_stay() {
     assert!(!may_delete("A B C", "AB", "AC"), "a holder has lost its copy");
     assert!(!may_delete("A Bd C", "AB", "ABC"), "a holder is down");
     assert!(!may_delete("A Bc C", "AB", "ABC"), "a holder is leaving");
+}
+
+#[test]
+fn a_witness_takes_no_copy_even_if_no_other_node_can() {
+    for text in ["A B Cw", "A Bd Cw", "Ac Bc Cw"] {
+        assert!(!nodes(text).accepts_copies("C"), "{text}");
+    }
+
+    assert_eq!(nodes("A B Cw").holders_to_record(names("CAB")), names("AB"));
+    assert!(nodes("A Cw").is_settled(&names("A")));
+    assert!(!nodes("A B Cw").is_settled(&names("AC")));
 }

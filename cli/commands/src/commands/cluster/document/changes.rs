@@ -4,6 +4,7 @@
 mod tests;
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 
 use api::balancer;
 use api::skein_v1::{
@@ -105,7 +106,11 @@ pub fn notes(desired: &Document, live: &Document) -> Vec<String> {
     for node in live.machines() {
         let name = &node.name.0;
         let Some(machine) = desired.machine(&node.name) else {
-            notes.extend(desired.machines.is_some().then(|| unlisted("node", name, "node")));
+            if desired.machines.is_some() {
+                notes.push(format!(
+                    "node {name} is not in the file, and stays: to remove it, list it again and run 'skein cluster remove'. If it is dead, run 'skein node rm {name}'"
+                ));
+            }
             continue;
         };
 
@@ -118,6 +123,11 @@ pub fn notes(desired: &Document, live: &Document) -> Vec<String> {
         if machine.no_voter.is_some() && machine.may_vote() != node.may_vote() {
             notes.push(format!(
                 "node {name} keeps its noVoter: to change it, remove the node and use --rejoin"
+            ));
+        }
+        if machine.witness.is_some() && machine.is_witness() != node.is_witness() {
+            notes.push(format!(
+                "node {name} keeps its role: to change 'witness', remove the node and use --rejoin"
             ));
         }
     }
@@ -134,6 +144,39 @@ pub fn notes(desired: &Document, live: &Document) -> Vec<String> {
     }
 
     notes
+}
+
+/// A warning for each Service whose address is in a pool now, and in none after the apply.
+pub fn lost_addresses(desired: &Document, live: &Document, services: &[api::Object]) -> Vec<String> {
+    let is_lost = |address| {
+        pools_contain(live.pools().iter(), address) && !pools_contain(pools_after(desired, live), address)
+    };
+
+    let mut warnings = Vec::new();
+    for service in services {
+        if let Some((address, _)) = balancer::assigned_address(service)
+            && is_lost(address)
+        {
+            warnings.push(format!(
+                "Service {}/{} loses its address {address}, which is in no pool afterwards. It gets another, unless it asks for that one",
+                service.namespace(),
+                service.name()
+            ));
+        }
+    }
+
+    warnings
+}
+
+/// The pools that are not listed stay.
+fn pools_after<'a>(desired: &'a Document, live: &'a Document) -> impl Iterator<Item = &'a Pool> {
+    let is_unlisted = |pool: &&Pool| desired.pools().iter().all(|listed| listed.name != pool.name);
+    desired.pools().iter().chain(live.pools().iter().filter(is_unlisted))
+}
+
+fn pools_contain<'a>(pools: impl Iterator<Item = &'a Pool>, address: Ipv4Addr) -> bool {
+    let mut ranges = pools.flat_map(|pool| &pool.addresses).filter_map(|range| balancer::range(&range.0));
+    ranges.any(|range| range.contains(&address))
 }
 
 /// The value after an apply, if it differs from the current one.
@@ -444,10 +487,8 @@ impl Planner<'_> {
         let Planner { old, new, desired, live, .. } = *self;
         let Some(address) = updated(&new.api_address, &old.api_address) else { return Ok(()) };
 
-        let is_unlisted = |pool: &&Pool| desired.pools().iter().all(|listed| listed.name != pool.name);
-        let pools = desired.pools().iter().chain(live.document.pools().iter().filter(is_unlisted));
-        let mut ranges = pools.flat_map(|pool| &pool.addresses).filter_map(|range| balancer::range(&range.0));
-        if address.on().is_some_and(|address| !ranges.any(|range| range.contains(address))) {
+        if address.on().is_some_and(|address| !pools_contain(pools_after(desired, &live.document), *address))
+        {
             let message = format!("{address} is in no address pool: add it under addressPools");
             return Err(Problem::at("settings.apiAddress", message));
         }

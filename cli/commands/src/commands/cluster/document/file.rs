@@ -16,8 +16,17 @@ use super::secrets::{self, Secrets};
 use super::values::Kind;
 use crate::commands::CommandError;
 
-const KEY_ORDER: [&str; 8] =
-    ["apiVersion", "kind", "name", "id", "machines", "network", "addressPools", "settings"];
+const KEY_ORDER: [&str; 9] = [
+    "apiVersion",
+    "kind",
+    "name",
+    "id",
+    "machines",
+    "replicatedVolumes",
+    "network",
+    "addressPools",
+    "settings",
+];
 
 /// A valid file. The references of its document have been moved to `secrets`.
 pub struct ClusterFile {

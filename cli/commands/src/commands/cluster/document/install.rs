@@ -18,9 +18,9 @@ use super::model::{Document, Machine};
 use super::packages::Package;
 use super::settings;
 use super::survey::{self, MAX_CONCURRENT_MACHINES, Survey};
-use crate::client::Client;
+use crate::client::{Client, escape};
 use crate::commands::CommandError;
-use crate::commands::cluster::{ClusterStatus, SetupResponse, doctor, tokens};
+use crate::commands::cluster::{ClusterStatus, SetupResponse, doctor, require_witness_support, tokens};
 use crate::output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -34,11 +34,12 @@ pub struct Installation<'a> {
     pub plan: &'a Plan,
     pub packages: &'a [Package],
     pub recovery_key: Option<&'a Path>,
+    pub replaces_recovery_key: bool,
 }
 
 impl Installation<'_> {
     fn needs_recovery_key(&self) -> bool {
-        self.plan.cluster.is_none() || !self.plan.unfinished.is_empty()
+        self.plan.cluster.is_none() || !self.plan.unfinished.is_empty() || self.replaces_recovery_key
     }
 
     fn key_file(&self) -> KeyFile<'_> {
@@ -77,7 +78,7 @@ impl Installation<'_> {
         if let Some(cluster) = &self.plan.cluster {
             self.finish_creation(&client, cluster).await?;
         } else {
-            self.create(&client).await.map_err(|error| self.failure(gateway, &error))?;
+            self.create(&client).await.map_err(|error| self.survey.failure(gateway, &error))?;
             changes = settings::plan(self.file, Some(&client)).await?;
         }
 
@@ -97,7 +98,7 @@ impl Installation<'_> {
 
         for (index, step) in self.plan.steps.iter().enumerate() {
             if let Step::Join(_) = step {
-                self.join(client, index).await.map_err(|error| self.failure(index, &error))?;
+                self.join(client, index).await.map_err(|error| self.survey.failure(index, &error))?;
             }
         }
 
@@ -107,18 +108,13 @@ impl Installation<'_> {
         settings::apply(client, late).await
     }
 
-    fn report(&self, index: usize, progress: &str) {
-        println!("{}: {progress}", self.survey.machine(index).name);
-    }
-
-    fn failure(&self, index: usize, error: &dyn std::fmt::Display) -> CommandError {
-        CommandError::Failed(format!("{}: {error}", self.survey.machine(index).name))
-    }
-
     /// One machine's failure does not interrupt the others.
     async fn prepare_all(&self) -> Result<(), CommandError> {
         let attempts = stream::iter(self.newcomers()).map(|(index, preparation)| async move {
-            self.prepare(index, preparation).await.err().map(|error| self.failure(index, &error).to_string())
+            self.prepare(index, preparation)
+                .await
+                .err()
+                .map(|error| self.survey.failure(index, &error).to_string())
         });
         let results: Vec<_> = attempts.buffer_unordered(MAX_CONCURRENT_MACHINES).collect().await;
 
@@ -131,11 +127,11 @@ impl Installation<'_> {
         match preparation {
             Preparation::None => return Ok(()),
             Preparation::StartAgent => {
-                self.report(index, "starting the agent");
+                self.survey.report(index, "starting the agent");
                 session.start_agent().await?;
             }
             Preparation::Install(package) => {
-                self.report(index, &format!("installing {}", self.packages[package].name));
+                self.survey.report(index, &format!("installing {}", self.packages[package].name));
                 session.install(&self.packages[package]).await?;
                 // A package that is installed again leaves a disabled service alone.
                 session.start_agent().await?;
@@ -163,7 +159,7 @@ impl Installation<'_> {
 
         let index = self.plan.gateway;
         let session = self.survey.session(index)?;
-        self.report(index, "creating the cluster");
+        self.survey.report(index, "creating the cluster");
         session.set_creating(true).await?;
 
         let request = init_request(self.survey.document, self.survey.machine(index));
@@ -183,10 +179,15 @@ impl Installation<'_> {
     }
 
     async fn finish_creation(&self, client: &Client, cluster: &str) -> Result<(), CommandError> {
-        if self.needs_recovery_key() {
+        if !self.plan.unfinished.is_empty() {
             output::warn(
                 "an earlier apply was interrupted while it created the cluster: replacing the recovery key",
             );
+        } else if !self.survey.kubeconfig.has_context() {
+            self.advise_on_lost_files(cluster);
+        }
+
+        if self.needs_recovery_key() {
             let RecoveryKey { recovery_key } = client.post(&Endpoint::CreateRecoveryKey.path(), &()).await?;
             self.save_recovery_key(cluster, &recovery_key)?;
         }
@@ -199,6 +200,19 @@ impl Installation<'_> {
         Ok(())
     }
 
+    /// A computer without the cluster's context may replace one that was lost.
+    fn advise_on_lost_files(&self, cluster: &str) {
+        output::warn(
+            "this issues another credential, and the earlier ones stay valid. If a kubeconfig was lost, find it with 'skein credential ls', and revoke it",
+        );
+
+        if !self.replaces_recovery_key && !self.key_file().exists(cluster) {
+            output::warn(
+                "this computer lacks the cluster's recovery key. If that was lost, or others may have it, add --new-recovery-key",
+            );
+        }
+    }
+
     fn save_recovery_key(&self, cluster: &str, key: &str) -> Result<(), CommandError> {
         let path = self.key_file().save(cluster, key)?;
         println!("Saved the recovery key in {}. Keep a copy in a safe place.", path.display());
@@ -208,7 +222,8 @@ impl Installation<'_> {
     async fn save_kubeconfig(&self, client: &Client) -> Result<(), CommandError> {
         let Survey { kubeconfig, document, .. } = self.survey;
         if !kubeconfig.has_context() {
-            kubeconfig.merge(client.get(&Endpoint::Kubeconfig.path()).await?)?;
+            let path = Endpoint::Kubeconfig.with_query(&format!("requestedBy={}", escape(&requester())));
+            kubeconfig.merge(client.get(&path).await?)?;
             println!(
                 "Updated {}: the current context is now {:?}.",
                 kubeconfig.path.display(),
@@ -226,6 +241,11 @@ impl Installation<'_> {
             session.set_creating(false).await?;
         }
 
+        if machine.is_witness() {
+            require_witness_support(&session.client()).await?;
+        }
+        let status: ClusterStatus = client.fetch(&Endpoint::ClusterStatus.path()).await?;
+
         // Unlike the request's flag, the token's works with members of every release.
         let path = Endpoint::CreateJoinToken.with_query(&format!("noVoter={}", !machine.may_vote()));
         let JoinToken { address, token } = client.post(&path, &()).await?;
@@ -236,9 +256,11 @@ impl Installation<'_> {
             advertise_address: machine.advertise_address.map(Into::into),
             node_address: machine.selector(),
             no_voter: false,
+            witness: machine.is_witness(),
+            timeout_factor: Some(status.timeout_factor),
         };
 
-        self.report(index, "joining");
+        self.survey.report(index, "joining");
         let result = session.client().post(&Endpoint::Join.path(), &request).await;
         revoke(client, &request.token).await;
 
@@ -248,7 +270,7 @@ impl Installation<'_> {
 
     fn report_setup(&self, index: usize, outcome: &str, response: &SetupResponse) {
         let address = response.node_address.as_ref().map_or(response.address.clone(), ToString::to_string);
-        self.report(index, &format!("{outcome}, with {address}"));
+        self.survey.report(index, &format!("{outcome}, with {address}"));
 
         for warning in &response.warnings {
             output::warn(&format!("{}: {warning}", response.name));
@@ -260,13 +282,13 @@ impl Installation<'_> {
             let name = &self.survey.machine(index).name;
             let path = format!("/api/v1/nodes/{name}");
             if poll(READY_TIMEOUT, async || client.poll(&path).await.ok().filter(is_ready)).await.is_none() {
-                return Err(self.failure(
+                return Err(self.survey.failure(
                     index,
                     &format!("it has joined, but is not ready: see 'skein why node/{name}'"),
                 ));
             }
 
-            self.report(index, "ready");
+            self.survey.report(index, "ready");
         }
 
         let path = Endpoint::ClusterStatus.path();
@@ -295,6 +317,14 @@ fn init_request(document: &Document, machine: &Machine) -> InitRequest {
         encrypt: settings.encryption.is_some_and(|setting| setting.enabled && setting.port.is_none()),
         node_address: machine.selector(),
     }
+}
+
+/// This computer's user and name, which tell its credential from others.
+fn requester() -> String {
+    let user = std::env::var("USER").unwrap_or_default();
+    let host = std::process::Command::new("uname").arg("-n").output().map(|output| output.stdout);
+
+    format!("{user}@{}", String::from_utf8_lossy(&host.unwrap_or_default()).trim())
 }
 
 async fn revoke(client: &Client, token: &str) {

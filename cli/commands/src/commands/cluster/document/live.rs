@@ -147,7 +147,7 @@ async fn read_base(client: &Client) -> Result<(Value, ClusterStatus), CommandErr
 
 fn machine(member: &MemberStatus) -> Value {
     let host = member.address.parse::<SocketAddr>().ok().map(|address| address.ip());
-    json!({"name": member.name, "host": host, "noVoter": member.no_voter.then_some(true)})
+    json!({"name": member.name, "host": host, "noVoter": member.no_voter.then_some(true), "witness": member.witness.then_some(true)})
 }
 
 fn pool(pool: &api::Object) -> Value {

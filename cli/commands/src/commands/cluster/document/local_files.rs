@@ -106,6 +106,10 @@ impl KeyFile<'_> {
             .map_or_else(|| self.kubeconfig.with_file_name(format!("skein-{id}.recovery-key")), PathBuf::from)
     }
 
+    pub fn exists(&self, cluster: &str) -> bool {
+        self.path(cluster).exists()
+    }
+
     /// Fails if the key could not be saved. `cluster` is `None` before it exists.
     pub fn check(&self, cluster: Option<&str>) -> Result<(), CommandError> {
         let cluster = cluster.unwrap_or("new");

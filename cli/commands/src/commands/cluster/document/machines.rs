@@ -3,9 +3,9 @@
 //! Nothing records the progress of an apply: the next one finds it in these facts.
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::model::{Document, Machine};
@@ -16,7 +16,7 @@ pub enum Probe {
     /// With the error of ssh or sudo.
     Unreachable(String),
     Locked,
-    Reached(System, Agent),
+    Reached(Box<System>, Agent),
 }
 
 /// What a machine's shell reports.
@@ -37,6 +37,14 @@ pub struct System {
     pub is_joining: bool,
     /// An apply has begun to create a cluster here, and has not saved its recovery key and kubeconfig.
     pub is_creating: bool,
+    /// Those that it has of the programs that some features need.
+    pub programs: BTreeSet<String>,
+    /// The format of the package that its package manager has installed.
+    pub managed_by: Option<Format>,
+    /// The checksum of the package from which an apply has installed its current binary.
+    pub package: Option<String>,
+    /// The cluster and the name under which a removal has verified its identity.
+    pub leaving: Option<(String, String)>,
 }
 
 #[derive(Debug, Clone)]
@@ -48,13 +56,16 @@ pub enum Agent {
     Member {
         cluster: String,
         name: String,
+        /// Empty if its own list of members lacks it.
+        id: String,
         roster: Option<Roster>,
     },
 }
 
 #[derive(Debug, Clone)]
 pub struct Roster {
-    pub members: BTreeSet<String>,
+    /// The IDs by name.
+    pub members: BTreeMap<String, String>,
     pub removed: BTreeSet<String>,
     /// Whether the kubeconfig has this cluster under the document's name.
     pub is_in_kubeconfig: bool,
@@ -106,7 +117,9 @@ pub enum Refusal {
         "{0}: {1}\n    Check that 'ssh' reaches it and knows its host key, and that 'sudo' needs no password"
     )]
     Unreachable(String, String),
-    #[error("{0}: another 'skein cluster apply' is working on it, or the file lists it twice")]
+    #[error(
+        "{0}: another 'skein cluster apply', 'remove' or 'uninstall' is working on it, or the file lists it twice"
+    )]
     Locked(String),
     #[error(
         "{0}: it has a member's data, but its agent does not respond: start it, or run 'skein node reset' on it"
@@ -152,24 +165,37 @@ pub enum Refusal {
         "the kubeconfig already has a cluster named {0}, and no listed machine is known to belong to it. To extend it, list one of its nodes. For another cluster, change 'name' in the file, or use another --kubeconfig. If the entry is outdated, delete it and its context"
     )]
     NameTaken(String),
-    #[error("every machine has noVoter: the first node of a cluster must vote")]
+    #[error("every machine has noVoter or witness: the first node of a cluster must be an ordinary one")]
     NoVoter,
+    #[error(
+        "{0}: {1}\n    Its identity cannot be verified. If it is dead for good, run 'skein node rm {0}' instead"
+    )]
+    Unverified(String, String),
+    #[error(
+        "{0}: this machine is not the cluster's node of that name: correct its host in the file. If that node has lost its data, run 'skein node rm {0}'"
+    )]
+    OtherMachine(String),
+    #[error(
+        "{0}: no other listed machine is a member with a quorum. To remove the last node, use 'skein cluster uninstall --all'"
+    )]
+    NoOtherMember(String),
+    #[error("the file's id is {0}, but its machines belong to cluster {1}: check the id and the hosts")]
+    OtherId(String, String),
+    #[error("{0}: it is a node, but the file does not list it: add it, or remove it first")]
+    Unlisted(String),
 }
 
 /// A machine whose agent belongs to a cluster.
 #[derive(Clone, Copy)]
-struct Member<'a> {
-    index: usize,
-    cluster: &'a String,
-    roster: Option<&'a Roster>,
+pub struct Member<'a> {
+    pub index: usize,
+    pub cluster: &'a String,
+    pub roster: Option<&'a Roster>,
     is_creating: bool,
 }
 
 pub fn plan(facts: &Facts<'_>) -> Result<Plan, Vec<Refusal>> {
-    // The other facts may be about to change.
-    if let Some(index) = facts.probes.iter().position(|probe| matches!(probe, Probe::Locked)) {
-        return Err(vec![Refusal::Locked(facts.document.machines()[index].name.to_string())]);
-    }
+    facts.require_unlocked()?;
 
     let members = facts.members();
     if members.is_empty() {
@@ -195,7 +221,15 @@ pub fn plan(facts: &Facts<'_>) -> Result<Plan, Vec<Refusal>> {
 }
 
 impl Facts<'_> {
-    fn members(&self) -> Vec<Member<'_>> {
+    /// The facts of the other machines may be about to change too.
+    pub fn require_unlocked(&self) -> Result<(), Vec<Refusal>> {
+        match self.probes.iter().position(|probe| matches!(probe, Probe::Locked)) {
+            Some(index) => Err(vec![Refusal::Locked(self.document.machines()[index].name.to_string())]),
+            None => Ok(()),
+        }
+    }
+
+    pub fn members(&self) -> Vec<Member<'_>> {
         let members = self.probes.iter().enumerate().filter_map(|(index, probe)| match probe {
             Probe::Reached(system, Agent::Member { cluster, roster, .. }) => {
                 Some(Member { index, cluster, roster: roster.as_ref(), is_creating: system.is_creating })
@@ -214,7 +248,7 @@ impl Facts<'_> {
 
     /// The cluster that the document describes. That a listed machine belongs to one is not enough: a mistyped host
     /// would hand all other machines, and the secrets, to that cluster.
-    fn identify(&self, members: &[Member<'_>]) -> Result<String, Vec<Refusal>> {
+    pub fn identify(&self, members: &[Member<'_>]) -> Result<String, Vec<Refusal>> {
         if let Some(id) = &self.document.id {
             return Ok(id.to_string());
         }
@@ -247,7 +281,8 @@ impl Facts<'_> {
         }
 
         // An interrupted creation may still be running, so it is repeated on the same machine.
-        let voters = || (0..steps.len()).filter(|index| self.document.machines()[*index].may_vote());
+        let may_create = |machine: &Machine| machine.may_vote() && !machine.is_witness();
+        let voters = || (0..steps.len()).filter(|index| may_create(&self.document.machines()[*index]));
         let is_creating =
             |index: &usize| matches!(&self.probes[*index], Probe::Reached(system, _) if system.is_creating);
         let gateway = voters().find(is_creating).or(voters().next()).ok_or(vec![Refusal::NoVoter])?;
@@ -273,7 +308,7 @@ impl Facts<'_> {
 
     fn step(&self, machine: &Machine, probe: &Probe, roster: Option<&Roster>) -> Result<Step, Refusal> {
         let name = machine.name.to_string();
-        let is_member = roster.is_some_and(|roster| roster.members.contains(&name));
+        let is_member = roster.is_some_and(|roster| roster.members.contains_key(&name));
         let was_removed = !is_member && roster.is_some_and(|roster| roster.removed.contains(&name));
         let is_barred = was_removed && !self.rejoin.contains(&name);
 
@@ -353,6 +388,10 @@ impl System {
                 ["identity"] => system.has_identity = true,
                 ["joining"] => system.is_joining = true,
                 ["creating"] => system.is_creating = true,
+                ["program", name] => system.programs.extend([name.into()]),
+                ["managed", extension] => system.managed_by = Format::of(extension),
+                ["package", checksum] => system.package = Some(checksum.into()),
+                ["leaving", cluster, name] => system.leaving = Some((cluster.into(), name.into())),
                 _ => {}
             }
         }

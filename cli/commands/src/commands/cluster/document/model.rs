@@ -23,6 +23,8 @@ mappings! {
         "id" => id: Option<Label>,
         /// The machines to install over SSH. Nodes that are not listed stay.
         "machines" => machines: Option<Vec<Machine>>,
+        /// Install the programs that replicated volumes need, on all machines but witnesses.
+        "replicatedVolumes" => replicated_volumes: Option<bool>,
         /// Cannot be changed once the cluster exists.
         "network" => network: Option<Network>,
         /// Addresses for LoadBalancer Services. Pools that are not listed stay.
@@ -48,6 +50,8 @@ mappings! {
         "advertiseAddress" => advertise_address: Option<Ipv4Addr>,
         /// The node never becomes a voter. Applies when it joins.
         "noVoter" => no_voter: Option<bool>,
+        /// The node votes, but gets no workloads, addresses or copies. Applies when it joins.
+        "witness" => witness: Option<bool>,
     }
 
     #[derive(Default)]
@@ -252,6 +256,7 @@ impl Document {
         name: None,
         id: None,
         machines: None,
+        replicated_volumes: None,
         network: None,
         address_pools: None,
         settings: None,
@@ -279,6 +284,13 @@ impl Document {
 
     pub fn check(&self) -> Result<(), Problem> {
         check_machines(self.machines()).map_err(|problem| problem.under("machines"))?;
+        if self.replicated_volumes == Some(true) && self.machines().is_empty() {
+            return Err(Problem::at(
+                "replicatedVolumes",
+                "this installs programs, so it needs a list of machines",
+            ));
+        }
+
         check_pools(self.pools()).map_err(|problem| problem.under("addressPools"))?;
         self.settings().check().map_err(|problem| problem.under("settings"))?;
 
@@ -293,6 +305,10 @@ impl Machine {
 
     pub fn may_vote(&self) -> bool {
         self.no_voter != Some(true)
+    }
+
+    pub fn is_witness(&self) -> bool {
+        self.witness == Some(true)
     }
 
     pub fn selector(&self) -> Option<AddressSelector> {
@@ -367,6 +383,10 @@ fn check_machines(machines: &[Machine]) -> Result<(), Problem> {
     check_unique(machines, "name", |machine| Some(&machine.name))?;
     check_unique(machines, "host", |machine| Some((machine.ssh_host(), machine.port.map(|port| port.0))))?;
     check_unique(machines, "address", Machine::mesh_address)?;
+
+    if let Some(index) = machines.iter().position(|machine| machine.is_witness() && !machine.may_vote()) {
+        return Err(Problem::at("witness", "a witness must vote: omit 'noVoter'").under(index));
+    }
 
     match machines.iter().position(|machine| machine.address.is_some() && machine.interface.is_some()) {
         Some(index) => Err(Problem::at("interface", "cannot be used with 'address': omit one").under(index)),

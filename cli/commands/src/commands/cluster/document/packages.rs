@@ -72,7 +72,7 @@ impl Package {
     }
 
     /// `None` for a renamed file, whose architecture only the installation checks.
-    fn architecture(&self) -> Option<&'static str> {
+    pub fn architecture(&self) -> Option<&'static str> {
         ARCHITECTURES.into_iter().find(|(word, _)| self.name.contains(word)).map(|(_, machine)| machine)
     }
 

@@ -30,7 +30,26 @@ pub async fn plan(file: &ClusterFile, client: Option<&Client>) -> Result<Vec<Cha
         output::warn(&note);
     }
 
-    changes::plan(&file.document, &file.secrets, &live).map_err(|problem| file.error(problem))
+    let changes =
+        changes::plan(&file.document, &file.secrets, &live).map_err(|problem| file.error(problem))?;
+    if let Some(client) = client
+        && changes.iter().any(|change| matches!(change.operation, Operation::UpdatePool(_)))
+    {
+        warn_about_lost_addresses(client, file, &live).await;
+    }
+
+    Ok(changes)
+}
+
+async fn warn_about_lost_addresses(client: &Client, file: &ClusterFile, live: &Live) {
+    match resources::all(client, "services").await {
+        Ok(services) => {
+            for warning in changes::lost_addresses(&file.document, &live.document, &services) {
+                output::warn(&warning);
+            }
+        }
+        Err(error) => output::warn(&format!("could not check which Services lose their addresses: {error}")),
+    }
 }
 
 pub fn refuse_lockout(file: &ClusterFile, changes: &[Change]) -> Result<(), CommandError> {

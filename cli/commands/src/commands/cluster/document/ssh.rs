@@ -9,18 +9,25 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use portable::packages::{BACKUP_PROGRAMS, REPLICATION_PROGRAMS};
 use tokio::io::AsyncWriteExt;
 
 use super::machines::System;
 use super::model::Machine;
 use super::packages::Package;
-use crate::client::tunnel::{Program, Tunnel};
+use crate::client::tunnel::{FACT_PREFIX, Program, Tunnel};
 use crate::client::{self, Client};
+use crate::commands::cluster::upgrade::Pace;
+use crate::output;
 
 const SSH: &str = "ssh";
 const PRELUDE: &str = include_str!("ssh/prelude.sh");
 const PROBE: &str = include_str!("ssh/probe.sh");
 const UPLOAD: &str = include_str!("ssh/upload.sh");
+const TOOLS: &str = include_str!("ssh/tools.sh");
+const UPGRADE: &str = include_str!("ssh/upgrade.sh");
+const RESET: &str = include_str!("ssh/reset.sh");
+const UNINSTALL: &str = include_str!("ssh/uninstall.sh");
 const INSTALLER: &str = include_str!("../../../../../../scripts/install.sh");
 const DIAL: &str = r#"exec skein cluster dial-stdio --socket "$(agent_flag run /run/skein)/agent.sock""#;
 const AS_ROOT: &str = r#"[ "$(id -u)" = 0 ] || set -- sudo -n "$@"; exec "$@""#;
@@ -39,6 +46,8 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// Longer than `ssh/probe.sh` waits for an installation.
 const PROBE_TIMEOUT: Duration = Duration::from_mins(6);
 const SCRIPT_TIMEOUT: Duration = Duration::from_mins(60);
+/// An upgrade has a timeout for each node.
+const UPGRADE_TIMEOUT: Duration = Duration::from_hours(24);
 
 #[derive(Clone, Copy)]
 pub struct Options<'a> {
@@ -68,7 +77,10 @@ impl Session {
             arguments.push("-oBatchMode=yes".into());
         }
         arguments.extend_from_slice(&destination);
-        arguments.push(remote_command(PROBE, &[if options.takes_lock { "lock" } else { "read" }]).into());
+
+        let mut parameters = vec![if options.takes_lock { "lock" } else { "read" }];
+        parameters.extend(BACKUP_PROGRAMS.iter().chain(&REPLICATION_PROGRAMS).map(|(program, _)| program));
+        arguments.push(remote_command(PROBE, &parameters).into());
 
         let (mut probe, mut input) = Program::start(SSH, &arguments)?;
         let lines = tokio::time::timeout(PROBE_TIMEOUT, probe.preamble()).await??;
@@ -111,7 +123,55 @@ impl Session {
         self.run(&format!("{command} $creating; sync /var/lib"), &[], &[]).await
     }
 
+    /// Installs packages of the machine's distribution.
+    pub async fn install_tools(&self, names: &[&str]) -> io::Result<()> {
+        self.run(TOOLS, names, &[]).await
+    }
+
+    /// Runs `skein upgrade` on the machine, and shows its output.
+    pub async fn upgrade_cluster(&self, packages: &[&Package], pace: Pace) -> io::Result<()> {
+        let timeout = format!("--timeout={}", pace.timeout);
+        let mut parameters = vec![timeout.as_str()];
+        parameters.extend(pace.allow_degraded.then_some("--allow-degraded"));
+
+        let show = |line: &str| {
+            let is_message = !line.starts_with(FACT_PREFIX);
+            if is_message {
+                println!("  {}", output::one_line(line));
+            }
+            is_message
+        };
+
+        let archive = archive(packages)?;
+        tokio::time::timeout(UPGRADE_TIMEOUT, self.exchange(UPGRADE, &parameters, &[&archive], show)).await?
+    }
+
+    /// Sets [`System::leaving`] durably.
+    pub async fn mark_leaving(&self, cluster: &str, name: &str) -> io::Result<()> {
+        let script =
+            r#"cat >"$leaving.new"; sync "$leaving.new"; mv "$leaving.new" "$leaving"; sync "$data/member""#;
+        self.run(script, &[], &[format!("{cluster} {name}").as_bytes()]).await
+    }
+
+    pub async fn reset(&self) -> io::Result<()> {
+        self.run(RESET, &[], &[]).await
+    }
+
+    pub async fn uninstall(&self) -> io::Result<()> {
+        self.run(UNINSTALL, &[], &[]).await
+    }
+
     async fn run(&self, script: &str, parameters: &[&str], input: &[&[u8]]) -> io::Result<()> {
+        tokio::time::timeout(SCRIPT_TIMEOUT, self.exchange(script, parameters, input, |_| false)).await?
+    }
+
+    async fn exchange(
+        &self,
+        script: &str,
+        parameters: &[&str],
+        input: &[&[u8]],
+        show: impl Fn(&str) -> bool,
+    ) -> io::Result<()> {
         let script = format!("{script}\necho skein: ready");
         let (mut program, mut stdin) = Program::start(SSH, &self.arguments(&script, parameters))?;
 
@@ -121,9 +181,8 @@ impl Session {
                 let _ = stdin.write_all(part).await;
             }
         };
-        let exchange = futures_util::future::join(send, program.preamble());
 
-        let ((), result) = tokio::time::timeout(SCRIPT_TIMEOUT, exchange).await?;
+        let ((), result) = futures_util::future::join(send, program.preamble_showing(show)).await;
         result.map(drop)
     }
 
@@ -133,6 +192,30 @@ impl Session {
         arguments.push(remote_command(script, parameters).into());
         arguments
     }
+}
+
+/// The input of `ssh/upgrade.sh`. It uses none of the user's file names.
+fn archive(packages: &[&Package]) -> io::Result<Vec<u8>> {
+    let mut builder = tar::Builder::new(Vec::new());
+    let mut add = |name: &str, content: &[u8]| {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(content.len() as u64);
+        header.set_mode(0o600);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(1);
+        builder.append_data(&mut header, name, content)
+    };
+
+    let mut checksums = String::new();
+    for (index, package) in packages.iter().enumerate() {
+        let name = format!("skein-{index}{}", package.format.extension());
+        add(&name, &package.content)?;
+        checksums += &format!("{}  {name}\n", package.checksum);
+    }
+    add("checksums", checksums.as_bytes())?;
+
+    builder.into_inner()
 }
 
 fn destination(machine: &Machine, config: Option<&Path>, socket: &Path) -> Vec<OsString> {
@@ -182,7 +265,7 @@ mod tests {
 
     #[test]
     fn no_script_depends_on_how_a_login_shell_unquotes() {
-        for script in [PROBE, UPLOAD, DIAL] {
+        for script in [PROBE, UPLOAD, TOOLS, UPGRADE, RESET, UNINSTALL, DIAL] {
             assert!(!remote_command(script, &[]).contains('\\'), "{script}");
         }
     }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use super::local_files::Kubeconfig;
-use super::machines::{self, Agent, Facts, Plan, Probe, Refusal, Roster, Step};
+use super::machines::{self, Agent, Facts, Plan, Probe, Refusal, Roster, Step, System};
 use super::model::{Document, Machine};
 use super::packages::Package;
 use super::ssh::{self, Session};
@@ -25,7 +25,7 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(45);
 pub struct Survey<'a> {
     pub document: &'a Document,
     pub kubeconfig: Kubeconfig,
-    probes: Vec<Probe>,
+    pub probes: Vec<Probe>,
     sessions: Vec<Option<Session>>,
 }
 
@@ -43,10 +43,14 @@ impl<'a> Survey<'a> {
         Survey { document, kubeconfig, probes, sessions }
     }
 
-    pub fn plan(&self, packages: Option<&[Package]>, rejoin: &[String]) -> Result<Plan, CommandError> {
+    pub fn facts<'b>(&'b self, packages: Option<&'b [Package]>, rejoin: &'b [String]) -> Facts<'b> {
         let is_name_taken = self.kubeconfig.is_name_taken();
-        let facts = Facts { document: self.document, probes: &self.probes, packages, rejoin, is_name_taken };
-        let plan = machines::plan(&facts).map_err(|refusals| refusal_error(&refusals))?;
+        Facts { document: self.document, probes: &self.probes, packages, rejoin, is_name_taken }
+    }
+
+    pub fn plan(&self, packages: Option<&[Package]>, rejoin: &[String]) -> Result<Plan, CommandError> {
+        let plan =
+            machines::plan(&self.facts(packages, rejoin)).map_err(|refusals| refusal_error(&refusals))?;
 
         for (index, step) in plan.steps.iter().enumerate() {
             let reason = match (step, &self.probes[index]) {
@@ -78,12 +82,29 @@ impl<'a> Survey<'a> {
         Ok(plan.cluster.is_some().then(|| session.client()))
     }
 
+    /// `None` if the machine is unreachable.
+    pub fn system(&self, index: usize) -> Option<&System> {
+        match &self.probes[index] {
+            Probe::Reached(system, _) => Some(system),
+            Probe::Unreachable(_) | Probe::Locked => None,
+        }
+    }
+
+    /// Prints a line about a machine.
+    pub fn report(&self, index: usize, progress: &str) {
+        println!("{}: {progress}", self.machine(index).name);
+    }
+
+    pub fn failure(&self, index: usize, error: &dyn std::fmt::Display) -> CommandError {
+        CommandError::Failed(format!("{}: {error}", self.machine(index).name))
+    }
+
     pub fn was_creating(&self, index: usize) -> bool {
-        matches!(&self.probes[index], Probe::Reached(system, _) if system.is_creating)
+        self.system(index).is_some_and(|system| system.is_creating)
     }
 }
 
-fn refusal_error(refusals: &[Refusal]) -> CommandError {
+pub fn refusal_error(refusals: &[Refusal]) -> CommandError {
     let lines: String = refusals.iter().map(|refusal| format!("\n  {refusal}")).collect();
     CommandError::Failed(format!("nothing was changed:{lines}"))
 }
@@ -112,7 +133,7 @@ async fn probe(
         ));
     }
 
-    (Probe::Reached(system, agent), Some(session))
+    (Probe::Reached(Box::new(system), agent), Some(session))
 }
 
 async fn node_address(client: &Client) -> Option<Ipv4Addr> {
@@ -125,9 +146,15 @@ async fn node_address(client: &Client) -> Option<Ipv4Addr> {
 async fn ask_agent(client: &Client, kubeconfig: &Kubeconfig) -> Agent {
     match timeout(AGENT_TIMEOUT, membership(client)).await {
         Ok(Ok(None)) => Agent::Unjoined,
-        Ok(Ok(Some(ClusterStatus { cluster, node, .. }))) => {
+        Ok(Ok(Some(ClusterStatus { cluster, node, members, .. }))) => {
+            let id = members.into_iter().find(|member| member.name == node).map(|member| member.id);
             let roster = timeout(AGENT_TIMEOUT, roster(client, kubeconfig)).await;
-            Agent::Member { cluster, name: node, roster: roster.ok().and_then(Result::ok) }
+            Agent::Member {
+                cluster,
+                name: node,
+                id: id.unwrap_or_default(),
+                roster: roster.ok().and_then(Result::ok),
+            }
         }
         _ => Agent::Silent,
     }
@@ -148,7 +175,7 @@ async fn roster(client: &Client, kubeconfig: &Kubeconfig) -> Result<Roster, Clie
     let status: ClusterStatus = client.fetch(&Endpoint::ClusterStatus.path()).await?;
     let removed = client.fetch(&Endpoint::RemovedNodes.path()).await?;
 
-    let members = status.members.into_iter().map(|member| member.name).collect();
+    let members = status.members.into_iter().map(|member| (member.name, member.id)).collect();
     Ok(Roster { members, removed, is_in_kubeconfig })
 }
 

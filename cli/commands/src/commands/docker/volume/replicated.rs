@@ -1,4 +1,4 @@
-//! `skein volume promote`, moves of replicated volumes, and the waits of drains and upgrades.
+//! `skein volume promote`, moves of replicated volumes, and those of a drain.
 //!
 //! The agents carry out what these commands ask for; this module only asks and shows the progress.
 
@@ -104,12 +104,12 @@ fn report_promotion(volume: &ReplicatedVolume, name: &str, node: &str) -> Result
 
 /// Prints a line whenever it changes.
 #[derive(Default)]
-pub(super) struct Progress {
+pub struct Progress {
     shown_line: String,
 }
 
 impl Progress {
-    pub(super) fn show(&mut self, line: String) {
+    pub fn show(&mut self, line: String) {
         if line != self.shown_line {
             eprintln!("{}", output::one_line(&line));
             self.shown_line = line;
@@ -287,42 +287,6 @@ fn describe_move(volume: &ReplicatedVolume, node: &str) -> String {
     with_problems(step, &volume.problems())
 }
 
-/// Waits until the volumes that have a copy on the node are healthy. The error of a timeout names the others.
-pub async fn wait_until_healthy(client: &Client, node: &str, timeout: Duration) -> Result<(), CommandError> {
-    let started_ms = clock::millis();
-    let mut progress = Progress::default();
-
-    loop {
-        let volumes = match poll(client).await {
-            Err(error) if error.code() == Some(403) => {
-                output::warn(&format!("could not check the replicated volumes of \"{node}\": {error}"));
-                return Ok(());
-            }
-            result => result?,
-        };
-
-        let awaited_volumes = volumes.iter().filter(|volume| volume.delays_maintenance(node));
-        let states: Vec<String> = awaited_volumes.map(describe_state).collect();
-        if states.is_empty() {
-            return Ok(());
-        }
-
-        let states = states.join(", ");
-        if Duration::from_millis(clock::millis() - started_ms) >= timeout {
-            return Err(CommandError::Timeout(format!(
-                "timed out waiting for the replicated volumes of \"{node}\": {states}. Repair them, use a longer --timeout, or add --allow-degraded"
-            )));
-        }
-
-        progress.show(format!("Waiting until the replicated volumes of \"{node}\" are healthy: {states}"));
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-fn describe_state(volume: &ReplicatedVolume) -> String {
-    with_problems(format!("{} is {}", volume.title(), volume.status()), &volume.all_problems())
-}
-
 /// The volumes whose primary is on the node.
 async fn primaries_on(client: &Client, node: &str) -> Result<Vec<ReplicatedVolume>, ClientError> {
     let mut volumes = match poll(client).await {
@@ -335,13 +299,19 @@ async fn primaries_on(client: &Client, node: &str) -> Result<Vec<ReplicatedVolum
     Ok(volumes)
 }
 
-/// Makes the other copies the primaries of a drained node's volumes, and warns about those that stay.
-pub async fn move_primaries_away(client: &Client, node: &str) -> Result<(), CommandError> {
+/// A volume whose primary stays on a drained node.
+pub struct StuckPrimary {
+    pub title: String,
+    pub reason: String,
+}
+
+/// Makes the other copies the primaries of a drained node's volumes. Returns those that stay.
+pub async fn move_primaries_away(client: &Client, node: &str) -> Result<Vec<StuckPrimary>, CommandError> {
     let mut refusals = Vec::new();
     let mut moves = Vec::new();
     for volume in primaries_on(client, node).await? {
         if volume.status_for_maintenance(node) != Status::Healthy {
-            refusals.push((volume.volume.clone(), describe_state(&volume)));
+            refusals.push(StuckPrimary { title: volume.title(), reason: volume.describe_state() });
             continue;
         }
 
@@ -350,7 +320,10 @@ pub async fn move_primaries_away(client: &Client, node: &str) -> Result<(), Comm
         match request_move(client, &volume, Some(target.clone())).await {
             Ok(volumes) => moves.push(volumes),
             Err(error) if matches!(error.code(), Some(400 | 403 | 404)) => {
-                refusals.push((volume.volume.clone(), format!("{}: {error}", volume.title())));
+                refusals.push(StuckPrimary {
+                    title: volume.title(),
+                    reason: format!("{}: {error}", volume.title()),
+                });
             }
             Err(error) => return Err(error.into()),
         }
@@ -364,13 +337,8 @@ pub async fn move_primaries_away(client: &Client, node: &str) -> Result<(), Comm
     }
 
     let remaining_volumes = primaries_on(client, node).await?;
-    for (name, reason) in refusals {
-        if remaining_volumes.iter().any(|volume| volume.volume == name) {
-            output::warn(&format!("a replicated volume keeps its primary on \"{node}\": {reason}"));
-        }
-    }
-
-    Ok(())
+    refusals.retain(|stuck| remaining_volumes.iter().any(|volume| volume.title() == stuck.title));
+    Ok(refusals)
 }
 
 #[cfg(test)]

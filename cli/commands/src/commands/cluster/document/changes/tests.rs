@@ -126,3 +126,21 @@ fn unlisted_nodes_pools_and_receivers_are_only_mentioned() {
     assert_eq!(notes(&document, &live.document).len(), 4 + 1 + 1);
     assert!(notes(&Document::EMPTY, &live.document).is_empty());
 }
+
+#[test]
+fn a_smaller_pool_names_the_services_that_lose_their_addresses() {
+    let service = |name: &str, address: &str| {
+        let metadata =
+            json!({"namespace": "shop", "name": name, "annotations": {balancer::HOLDER_ANNOTATION: "host1"}});
+        api::Object(json!({"metadata": metadata, "status": {"loadBalancer": {"ingress": [{"ip": address}]}}}))
+    };
+    let services = [service("kept", "192.0.2.101"), service("lost", "192.0.2.109")];
+    let warnings = |pools: &str| {
+        let (document, _) = fragment(&format!("addressPools: [{pools}]"));
+        lost_addresses(&document, &example_cluster().document, &services)
+    };
+
+    let smaller = "{name: lan, addresses: [192.0.2.100-192.0.2.105]}";
+    assert!(matches!(&warnings(smaller)[..], [only] if only.starts_with("Service shop/lost loses")));
+    assert_eq!(warnings(&format!("{smaller}, {{name: new, addresses: [192.0.2.109]}}")), [""; 0]);
+}

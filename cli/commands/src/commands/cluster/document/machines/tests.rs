@@ -10,24 +10,28 @@ const NOT_FREE: [&str; 9] =
     ["unreachable", "locked", "stopped", "old", "member", "founder", "isolated", "foreign", "renamed"];
 
 /// `members` has a letter for each node of the cluster, and `conditions` a word for each further fact.
-fn probe(name: &str, state: &str, members: &str, conditions: &[&str]) -> Probe {
+pub fn probe(name: &str, state: &str, members: &str, conditions: &[&str]) -> Probe {
     let roster = Roster {
-        members: members.chars().map(String::from).collect(),
+        members: members.chars().map(|name| (name.into(), format!("id-{name}"))).collect(),
         removed: conditions.contains(&"c-removed").then(|| "c".to_string()).into_iter().collect(),
         is_in_kubeconfig: conditions.contains(&"kubeconfig") && state != "foreign",
     };
     let member = Agent::Member {
         cluster: if state == "foreign" { "two" } else { "one" }.into(),
         name: if state == "renamed" { "z" } else { name }.into(),
+        id: if state == "predecessor" { "old".into() } else { format!("id-{name}") },
         roster: (state != "isolated").then_some(roster),
     };
 
     let (facts, agent) = match state {
         "unreachable" => return Probe::Unreachable("timeout".into()),
         "locked" => return Probe::Locked,
-        "no-systemd" => return Probe::Reached(System::default(), Agent::Silent),
+        "no-systemd" => return Probe::Reached(Box::default(), Agent::Silent),
         "no-nft" => {
-            return Probe::Reached(System::from_lines(&["skein: format .tar.gz".into()]), Agent::Silent);
+            return Probe::Reached(
+                Box::new(System::from_lines(&["skein: format .tar.gz".into()])),
+                Agent::Silent,
+            );
         }
         "bare" => ("", Agent::Silent),
         "arm" => ("architecture aarch64", Agent::Silent),
@@ -40,13 +44,15 @@ fn probe(name: &str, state: &str, members: &str, conditions: &[&str]) -> Probe {
         "marked" => ("installed,recent,creating", Agent::Unjoined),
         "joining" => ("installed,recent,joining", Agent::Unjoined),
         "founder" => ("installed,recent,identity,creating", member),
-        "member" | "isolated" | "foreign" | "renamed" => ("installed,recent,identity", member),
+        "member" | "isolated" | "foreign" | "renamed" | "predecessor" => {
+            ("installed,recent,identity", member)
+        }
         _ => panic!("{state}"),
     };
 
     let facts = format!("architecture x86_64,format .deb,format .tar.gz,{facts}");
     let lines: Vec<String> = facts.split(',').map(|fact| format!("skein: {fact}")).collect();
-    Probe::Reached(System::from_lines(&lines), agent)
+    Probe::Reached(Box::new(System::from_lines(&lines)), agent)
 }
 
 fn decide(states: &str, members: &str, conditions: &str) -> Result<Plan, Vec<Refusal>> {

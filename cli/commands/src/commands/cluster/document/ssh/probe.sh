@@ -1,5 +1,6 @@
 # shellcheck shell=bash disable=SC2154
 # Prints the facts about this machine, and stays until the client leaves. With "lock", it excludes other applies meanwhile.
+# The other arguments are programs to look for.
 fact() { if "${@:2}" &>/dev/null; then echo "skein: $1"; fi; }
 echo
 
@@ -23,13 +24,22 @@ if [ -d /run/systemd/system ]; then
 fi
 ip -o -4 address 2>/dev/null | while read -r _ interface _ address _; do echo "skein: address $interface $address"; done
 
-data=$(agent_flag data /var/lib/skein)
+for program in "${@:2}"; do fact "program $program" hash "$program"; done
+
 fact nft hash nft
 fact installed hash skein
 fact recent skein cluster dial-stdio --help
 fact identity test -e "$data/member/identity.json"
 fact joining test -d "$data/joining"
 fact creating test -e "$creating"
+fact "managed .deb" is_deb
+fact "managed .rpm" rpm -q skein
+if [ -f "$leaving" ]; then echo "skein: leaving $(<"$leaving")"; fi
+
+# The package counts only while its binary is in place.
+if [ -f "$installed" ] && hash skein 2>/dev/null && read -r package binary <"$installed" && [ "$binary" = "$(binary_checksum)" ]; then
+    echo "skein: package $package"
+fi
 echo "skein: ready"
 
 # A client that is cut off sends no more lines, and so loses the lock.

@@ -1,33 +1,77 @@
 //! Reads which pods can leave a node, how many replicas their workloads have, and what their budgets allow.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use agent_cluster::store;
 use api::Object;
 use api::selector::LabelSelector;
+use api::skein_v1::obstacles::{Obstacle, ObstacleKind};
 use api::typed::{
     ConditionStatus, DaemonSet, OwnerReference, PersistentVolume, PersistentVolumeClaim, Pod,
     PodDisruptionBudget, ReplicaSet, ReplicationController, StatefulSet, Workload,
 };
-use control::fencing::{self, Delay};
-use control::replacement::stays_during_shutdown;
 use raft_store::View;
 
-use crate::reboots::facts::{NodeFacts, PodFacts, Replicas, Tie};
+use super::Lister;
+use crate::fencing::policy::Objects;
+use crate::fencing::{self, Delay};
+use crate::replacement::stays_during_shutdown;
 
 const CORDON_TAINT: &str = "node.kubernetes.io/unschedulable";
 
-pub struct Pods<'a> {
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NodePod {
+    pub namespace: String,
+    pub name: String,
+    pub workload: String,
+    pub role: Role,
+    pub is_ready: bool,
+    pub is_terminating: bool,
+    /// Why it is not evicted. The node's shutdown stops it instead.
+    pub tie: Option<Tie>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Tie {
+    DaemonSet,
+    LocalData,
+    NoController,
+    NoOtherNode,
+    /// It asks to wait for its node, or tolerates the cordon, so that its replacement might return at once.
+    Requested,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Replicas {
+    pub desired: usize,
+    pub ready: usize,
+    pub unschedulable: usize,
+}
+
+/// What a pod is to its workload.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Role {
+    /// One of a declared number of equal pods.
+    #[default]
+    Replica,
+    /// One of a StatefulSet, whose application may need a majority of them.
+    Member,
+    /// Its workload declares no number of replicas.
+    Other,
+}
+
+pub(super) struct Pods<'a> {
     view: &'a View,
     /// Those that have not ended.
     pods: Vec<Arc<Object>>,
-    workloads: BTreeMap<String, Replicas>,
+    budgets: Vec<Arc<Object>>,
+    pub workloads: BTreeMap<String, Replicas>,
 }
 
 impl<'a> Pods<'a> {
-    pub fn of(view: &'a View) -> Pods<'a> {
-        let mut pods = store::list_shared(view, Pod::KIND, None);
+    pub fn of(view: &'a View, list: Lister<'_>) -> Pods<'a> {
+        let mut pods = list(Pod::KIND);
         pods.retain(|pod| !Pod::of(pod).has_ended());
 
         let mut workloads = BTreeMap::<String, Replicas>::new();
@@ -40,42 +84,95 @@ impl<'a> Pods<'a> {
 
         // For these kinds, a replacement is awaited even before it has been created.
         for kind in [ReplicaSet::KIND, ReplicationController::KIND, StatefulSet::KIND] {
-            for owner in store::list_shared(view, kind, None) {
+            for owner in list(kind) {
                 let replicas =
                     workloads.entry(workload_key(kind.kind, owner.namespace(), owner.name())).or_default();
                 replicas.desired = usize::try_from(Workload::of(&owner).spec().replicas()).unwrap_or(0);
             }
         }
 
-        Pods { view, pods, workloads }
+        Pods { view, pods, budgets: list(PodDisruptionBudget::KIND), workloads }
     }
 
-    pub fn add_to(&self, facts: &mut NodeFacts, node: &str, has_other_node: bool) {
-        let mut disrupted_pods = Vec::new();
-        for pod in self.pods.iter().filter(|pod| Pod::of(pod).spec().node_name() == node) {
-            let tie = tie(self.view, pod, has_other_node);
-            if is_ready(pod) && tie != Some(Tie::DaemonSet) {
-                disrupted_pods.push((&**pod, tie));
-            }
+    fn objects_on(&self, node: &str) -> impl Iterator<Item = &Object> {
+        self.pods.iter().filter(move |pod| Pod::of(pod).spec().node_name() == node).map(Arc::as_ref)
+    }
 
-            facts.pods.push(PodFacts {
-                namespace: pod.namespace().into(),
-                name: pod.name().into(),
-                workload: workload_of(pod),
-                is_ready: is_ready(pod),
-                is_terminating: pod.is_deleting(),
-                tie,
-            });
+    pub fn on(&self, node: &str, has_other_node: bool) -> Vec<NodePod> {
+        let describe = |pod: &Object| NodePod {
+            namespace: pod.namespace().into(),
+            name: pod.name().into(),
+            workload: workload_of(pod),
+            role: role(pod),
+            is_ready: is_ready(pod),
+            is_terminating: pod.is_deleting(),
+            tie: tie(self.view, pod, has_other_node),
+        };
+
+        self.objects_on(node).map(describe).collect()
+    }
+
+    pub fn obstacles(&self, node: &str, has_other_node: bool) -> Vec<Obstacle> {
+        let pods = self.on(node, has_other_node);
+
+        let mut disrupted_pods = Vec::new();
+        for (object, pod) in self.objects_on(node).zip(&pods) {
+            if pod.is_ready && pod.tie != Some(Tie::DaemonSet) {
+                disrupted_pods.push((object, pod.tie));
+            }
         }
 
-        let budgets = store::list_shared(self.view, PodDisruptionBudget::KIND, None);
-        facts.delays.extend(budgets.iter().filter_map(|budget| budget_obstacle(budget, &disrupted_pods)));
-        facts.workloads.clone_from(&self.workloads);
+        let budgets = self.budgets.iter().filter_map(|budget| budget_obstacle(budget, &disrupted_pods));
+        budgets.chain(last_replicas(&pods, &self.workloads)).collect()
+    }
+}
+
+/// The pods of one node that their workloads cannot spare, because these lack a replica already. This protects
+/// workloads that have no disruption budget.
+pub fn last_replicas(pods: &[NodePod], workloads: &BTreeMap<String, Replicas>) -> Vec<Obstacle> {
+    let stays = |pod: &NodePod| pod.is_ready && pod.tie.is_some();
+
+    let mut obstacles = Vec::new();
+    for pod in pods.iter().filter(|pod| pod.is_ready) {
+        let NodePod { namespace, name, workload, .. } = pod;
+        let Replicas { desired, ready, .. } = workloads.get(workload).copied().unwrap_or_default();
+        if ready >= desired || (stays(pod) && pod.role == Role::Other) {
+            continue;
+        }
+
+        // Evicted pods stop one after another, but those that stay all stop at once.
+        let stopped = if stays(pod) {
+            pods.iter().filter(|other| stays(other) && other.workload == *workload).count()
+        } else {
+            1
+        };
+        let remaining = ready.saturating_sub(stopped);
+
+        let message = if remaining == 0 {
+            format!("pod {namespace}/{name} is the last ready one of {workload}")
+        } else if stays(pod) && pod.role == Role::Member && 2 * remaining <= desired {
+            format!(
+                "{workload} would have only {remaining} of {desired} pods ready without pod {namespace}/{name}"
+            )
+        } else {
+            continue;
+        };
+        obstacles.push(Obstacle::new(ObstacleKind::LastReplica, workload, message));
+    }
+
+    obstacles
+}
+
+fn role(pod: &Object) -> Role {
+    match controller(pod) {
+        Some(owner) if owner.is(StatefulSet::KIND) => Role::Member,
+        Some(owner) if owner.is(ReplicaSet::KIND) || owner.is(ReplicationController::KIND) => Role::Replica,
+        _ => Role::Other,
     }
 }
 
 /// Evicted pods use the budget one after another, but those that stay all stop at once.
-fn budget_obstacle(budget: &Object, pods: &[(&Object, Option<Tie>)]) -> Option<String> {
+fn budget_obstacle(budget: &Object, pods: &[(&Object, Option<Tie>)]) -> Option<Obstacle> {
     let selector = LabelSelector::of_budget(budget)?;
     let is_covered = |pod: &Object| pod.namespace() == budget.namespace() && selector.matches(pod.labels());
     let ties: Vec<Option<Tie>> =
@@ -84,13 +181,10 @@ fn budget_obstacle(budget: &Object, pods: &[(&Object, Option<Tie>)]) -> Option<S
     let needed = ties.iter().flatten().count().max(usize::from(!ties.is_empty()));
     let allowed =
         usize::try_from(PodDisruptionBudget::of(budget).status().disruptions_allowed()).unwrap_or(0);
-    (allowed < needed).then(|| {
-        format!(
-            "disruption budget {}/{} allows {allowed} of {needed} disruptions",
-            budget.namespace(),
-            budget.name()
-        )
-    })
+
+    let name = format!("{}/{}", budget.namespace(), budget.name());
+    let message = format!("disruption budget {name} allows {allowed} of {needed} disruptions");
+    (allowed < needed).then(|| Obstacle::new(ObstacleKind::Budget, &name, message))
 }
 
 fn tie(view: &View, pod: &Object, has_other_node: bool) -> Option<Tie> {
@@ -116,10 +210,10 @@ fn tie(view: &View, pod: &Object, has_other_node: bool) -> Option<Tie> {
 
 fn has_local_claim(view: &View, pod: &Object) -> bool {
     let volume_of = |claim_name| {
-        let claim = store::get(view, PersistentVolumeClaim::KIND, pod.namespace(), claim_name)?;
-        store::get(view, PersistentVolume::KIND, "", PersistentVolumeClaim::of(&claim).spec().volume_name())
+        let claim = view.object(PersistentVolumeClaim::KIND, pod.namespace(), claim_name)?;
+        view.object(PersistentVolume::KIND, "", PersistentVolumeClaim::of(&claim).spec().volume_name())
     };
-    let is_local = |volume: Object| {
+    let is_local = |volume: Cow<'_, Object>| {
         PersistentVolume::of(&volume).spec().node_affinity().exists()
             && !api::replication::is_replicated(&volume)
     };
@@ -165,11 +259,10 @@ fn is_ready(pod: &Object) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use api::keys;
-    use api::typed::Node;
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::tests::fixture::Fixture;
 
     fn pod(owner_kind: &str, mut spec: Value) -> Object {
         spec["nodeName"] = json!("a");
@@ -181,8 +274,7 @@ mod tests {
 
     #[test]
     fn only_a_pod_that_would_start_elsewhere_with_its_data_is_evicted() {
-        let other_node = Object(json!({"metadata": {"name": "b"}}));
-        let view = agent_cluster::testing::view(&[(keys::object(Node::KIND, "", "b"), other_node.to_vec())]);
+        let view = Fixture::new(&["a", "b"]).view();
         let host_data = json!({
             "volumes": [{"name": "data", "hostPath": {"path": "/srv/data"}}],
             "containers": [{"name": "c", "volumeMounts": [{"name": "data", "mountPath": "/data"}]}],
@@ -200,6 +292,32 @@ mod tests {
             let pod = pod(owner_kind, spec);
             assert_eq!(tie(&view, &pod, true), expected, "{}", pod.0);
             assert!(tie(&view, &pod, false).is_some());
+        }
+    }
+
+    #[test]
+    fn a_workload_that_lacks_a_replica_keeps_its_last_ones() {
+        let stays = Some(Tie::LocalData);
+
+        for (role, tie, on_node, ready, desired, is_kept) in [
+            (Role::Replica, None, 1, 1, 1, false),
+            (Role::Replica, None, 1, 1, 2, true),
+            (Role::Replica, None, 2, 2, 3, false),
+            (Role::Replica, stays, 1, 1, 2, true),
+            (Role::Replica, stays, 2, 2, 2, false),
+            (Role::Replica, stays, 2, 2, 3, true),
+            (Role::Replica, stays, 1, 2, 3, false),
+            (Role::Member, stays, 1, 1, 2, true),
+            (Role::Member, stays, 1, 2, 2, false),
+            (Role::Member, stays, 1, 2, 3, true),
+            (Role::Member, stays, 1, 4, 5, false),
+            (Role::Other, Some(Tie::DaemonSet), 1, 1, 3, false),
+        ] {
+            let pod = NodePod { workload: "db".into(), role, is_ready: true, tie, ..NodePod::default() };
+            let workloads = [("db".into(), Replicas { desired, ready, unschedulable: 0 })].into();
+
+            let obstacles = last_replicas(&vec![pod; on_node], &workloads);
+            assert_eq!(!obstacles.is_empty(), is_kept, "{role:?} {tie:?}: {on_node} of {ready} of {desired}");
         }
     }
 

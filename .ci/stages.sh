@@ -80,7 +80,7 @@ test_stage nginx 3 "" "shipped cluster-tests" "nginx under load, through a rollo
     'test(/^workloads::termination::nginx::/)'
 test_stage sabotage 2 "" "shipped cluster-tests" "The chaos checkers fail when they are sabotaged" 'test(sabotage_fails)'
 test_stage programs 15 setup-programs "shipped cluster-tests program-tests peer-versions" \
-    "Third-party programs, such as Helm, Traefik, BIND and Prometheus" 'test(/^(programs|operations::cluster_file)::/)'
+    "Third-party programs, such as Helm, Traefik, BIND and Prometheus" 'test(/^programs::/)'
 test_stage deploys 8 setup-programs "shipped cluster-tests peer-versions" \
     "Deploys and rollbacks keep their images and one writer, with Compose and PostgreSQL" 'test(/^deploys::/)'
 test_stage deletions 12 setup-programs "shipped cluster-tests peer-versions" \
@@ -88,6 +88,8 @@ test_stage deletions 12 setup-programs "shipped cluster-tests peer-versions" \
 test_stage memory 3 "" "shipped cluster-tests" "Pods and builds that use too much memory are stopped, and the others are not" 'test(/^workloads::memory::/)'
 test_stage clients-wait 6 setup-programs "shipped cluster-tests peer-versions" \
     "Clients wait through updates, drains and dead nodes, and Traefik keeps its view of the cluster" 'test(/^clients_wait::/)'
+test_stage machines 8 setup-programs "shipped cluster-tests" \
+    "Reboots, a witness, and a cluster's installation and removal over SSH" 'test(/^operations::(cluster_file|reboots|witness)::/)'
 test_stage random-user-checks 4 setup-programs "shipped cluster-tests peer-versions" \
     "The random user's checks fail when they are sabotaged, and its earlier findings stay fixed" 'test(/^random_user::slow::/)'
 # Keep this below the others of its kind.
@@ -216,6 +218,9 @@ replicated_stage vm-replicated-systemd 10 "" "replication packaging" "Replicated
 replicated_stage vm-replicated-rest 20 "" replication "Replicated volumes: scale, speed and lifecycle" "many large speed lifecycle"
 stage vm-reboots 20 binaries "vm-replicated reboots" "Installation over SSH, then reboots in turn under a web service and PostgreSQL" \
     'make package ARCH= && make vm-replicated ARGS=reboots'
+stage vm-fleet 25 "binaries build-7deed22" "vm-replicated fleet" \
+    "From a laptop: install 0.4.0, upgrade, replace a dead machine and retire another, under a writer" \
+    'make package ARCH= && make vm-replicated ARGS=fleet'
 
 for shard in {1..8}; do
     stage "cgroup2-$shard" 20 "binaries test-programs setup-uml" "cgroups uml" "The kernel and cluster tests on cgroup v2: part $shard of 8" \
@@ -224,7 +229,7 @@ done
 vm_stage vm-cgroup2-kernel 23 test-programs "runtime netlink kernel-tests vm-hosts" "The kernel tests on Debian 13's kernel, with AppArmor" cgroup2-kernel
 
 # The parts of the gate.
-group slow upgrade-7deed22 postgres deploys deletions memory nginx sabotage random-user-checks waits
+group slow upgrade-7deed22 postgres deploys deletions machines memory nginx sabotage random-user-checks waits
 group peers parity parity-docker clients console rustdoc
 group vm-systemd vm-upgrade-previous vm-lifecycle
 

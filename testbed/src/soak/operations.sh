@@ -519,6 +519,7 @@ maintain_backup() {
 maintain_reboot_plan() {
     eventually skein node reboot --all --if-required --dry-run
     skein node reboot --status
+    prints obstacles api "/skein/v1/nodes/$(hostname)/obstacles?operation=retirement"
     skein node reboot-window off
 }
 

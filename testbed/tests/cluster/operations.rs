@@ -21,3 +21,4 @@ pub mod released;
 mod retention;
 pub mod scenario_drills;
 pub mod upgrade_command;
+mod witness;

@@ -7,7 +7,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from machines import CHECKOUT, LONG_TIMEOUT, SLOWDOWN, Machines, address_of, check, require, until
+from machines import CHECKOUT, LONG_TIMEOUT, SLOWDOWN, Machines, address_of, check, in_parallel, require, until
 
 USER = "deploy"
 POOL_ADDRESS = "10.77.0.200"
@@ -28,27 +28,32 @@ class Laptop:
         self.binary = binary
         self.home = home
 
-    def skein(self, *arguments: str) -> str:
+    def skein(self, *arguments: str, exit_code: int = 0) -> str:
         result = subprocess.run(
             [self.binary, *arguments],
             cwd=self.home,
             env={"HOME": str(self.home), "PATH": os.environ["PATH"]},
+            stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
             timeout=LONG_TIMEOUT * SLOWDOWN,
             check=False,
         )
-        check(result.returncode == 0, f"skein {' '.join(arguments)}: exit code {result.returncode}\n{result.stdout}")
+        check(result.returncode == exit_code, f"skein {' '.join(arguments)}: exit code {result.returncode}\n{result.stdout}")
         return result.stdout.strip()
 
-    def authorize(self, machines: Machines) -> None:
+    def authorize(self, machines: Machines, nodes: list[str]) -> None:
         key = self.home / "key"
-        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
-        host_keys = machines.on_all(ADD_USER, key.with_suffix(".pub").read_bytes())
+        if not key.exists():
+            subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
+
+        public_key = key.with_suffix(".pub").read_bytes()
+        lines = in_parallel(lambda node: f"{address_of(node)} {machines.shell(node, ADD_USER, public_key)}\n", nodes)
 
         known_hosts = self.home / "known_hosts"
-        known_hosts.write_text("".join(f"{address_of(node)} {line}\n" for node, line in zip(machines.nodes, host_keys, strict=True)))
+        with known_hosts.open("a") as file:
+            file.writelines(lines)
 
         options = [f"IdentityFile {key}", "IdentitiesOnly yes", f"UserKnownHostsFile {known_hosts}", "StrictHostKeyChecking yes"]
         (self.home / "ssh_config").write_text("\n".join(options) + "\n")
@@ -69,7 +74,7 @@ def run(machines: Machines, binary: Path, timeout_factor: int) -> None:
 
     with tempfile.TemporaryDirectory(dir=machines.directory) as home:
         laptop = Laptop(binary, Path(home))
-        laptop.authorize(machines)
+        laptop.authorize(machines, machines.nodes)
         (laptop.home / "cluster.json").write_text(json.dumps(document))
 
         started_at = time.monotonic()

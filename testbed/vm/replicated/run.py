@@ -22,6 +22,7 @@ import commands
 import disks
 import evidence
 import faults
+import fleet
 import flushes
 import health
 import installation
@@ -68,7 +69,10 @@ SYSTEMS = ["minimal", "minimal-13", "minimal-unstable", "debian-12"]
 SYSTEMD_SECTION = "systemd"
 # It starts with bare machines and the package of `make package`, and so runs alone too.
 REBOOTS_SECTION = "reboots"
-SEPARATE_SECTIONS = [[SYSTEMD_SECTION], [REBOOTS_SECTION]]
+# The same, with more machines, which it starts and retires itself.
+FLEET_SECTION = "fleet"
+BARE_SECTIONS = [[REBOOTS_SECTION], [FLEET_SECTION]]
+SEPARATE_SECTIONS = [[SYSTEMD_SECTION], *BARE_SECTIONS]
 # The cluster starts with an earlier release for it.
 UPGRADE_SECTION = "upgrade"
 # Set for the process that runs in the testbed's network.
@@ -79,7 +83,7 @@ DIE_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"]
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     sections_help = (
-        f"any of {', '.join(SECTIONS)} (default: all of these), or {SYSTEMD_SECTION} or {REBOOTS_SECTION} alone; "
+        f"any of {', '.join(SECTIONS)} (default: all of these), or {SYSTEMD_SECTION}, {REBOOTS_SECTION} or {FLEET_SECTION} alone; "
         f"{UPGRADE_SECTION} may come first"
     )
     parser.add_argument("sections", nargs="*", metavar="SECTION", help=sections_help)
@@ -112,8 +116,10 @@ def parse_arguments() -> argparse.Namespace:
     for section in arguments.sections[1:] if arguments.upgrades else arguments.sections:
         if section not in SECTIONS and arguments.sections not in SEPARATE_SECTIONS:
             parser.error(f"invalid section '{section}': choose {sections_help}")
-    if REBOOTS_SECTION in arguments.sections and not installation.find_package():
-        parser.error(f"{REBOOTS_SECTION} needs a package: run 'make package'")
+    if arguments.sections in BARE_SECTIONS and not installation.find_package():
+        parser.error(f"{arguments.sections[0]} needs a package: run 'make package'")
+    if FLEET_SECTION in arguments.sections and arguments.reuse:
+        parser.error(f"{FLEET_SECTION} needs new machines: omit --reuse")
     if arguments.backups < 1:
         parser.error("--backups must be at least 1")
     if arguments.faults < 1:
@@ -199,7 +205,10 @@ def run_sections(machines: Machines, arguments: argparse.Namespace) -> None:
 def run_inside(arguments: argparse.Namespace) -> int:
     machines = Machines(TESTBED, arguments.directory)
     try:
-        run_sections(machines, arguments)
+        if FLEET_SECTION in arguments.sections:
+            fleet.run(machines, SKEIN, arguments.timeout_factor)
+        else:
+            run_sections(machines, arguments)
     except (CheckError, UnavailableError) as error:
         print(f"FAIL at {time.strftime('%T')}\n{traceback.format_exc()}")
         evidence.print_all(machines)
@@ -226,19 +235,20 @@ def run_outside(arguments: argparse.Namespace) -> int:
         argv = [*DIE_WITH_PARENT, str(TESTBED), command, *location, *words]
         return subprocess.run(argv, env={**environment, "SKEIN_BIN": str(binary)}, check=False).returncode
 
-    first_binary = SKEIN
-    if arguments.upgrades:
-        commit = upgrade.COMMIT_OF_RELEASE[arguments.release]
+    is_fleet = FLEET_SECTION in arguments.sections
+    commit = upgrade.COMMIT_OF_RELEASE[arguments.release]
+    if arguments.upgrades or is_fleet:
         subprocess.run([CHECKOUT / "scripts/released.sh", commit], check=True)
-        first_binary = CHECKOUT / ".cache/released" / commit / "skein"
+    first_binary = CHECKOUT / ".cache/released" / commit / "skein" if arguments.upgrades else SKEIN
 
     is_kept = arguments.keep or arguments.reuse
     with contextlib.nullcontext() if is_kept else removed_afterwards(arguments.directory):
         if not arguments.reuse:
             testbed("down")
             system = "debian-12" if arguments.sections in SEPARATE_SECTIONS else arguments.system
-            bare = ["--bare"] if REBOOTS_SECTION in arguments.sections else []
-            if testbed("up", "--driver", "qemu", "--system", system, "--nodes", "3", *bare, binary=first_binary) != 0:
+            bare = ["--bare"] if arguments.sections in BARE_SECTIONS else []
+            count = fleet.MACHINE_COUNT if is_fleet else 3
+            if testbed("up", "--driver", "qemu", "--system", system, "--nodes", str(count), *bare, binary=first_binary) != 0:
                 return 2
             (arguments.directory / "installed").write_text(binary_version())
 

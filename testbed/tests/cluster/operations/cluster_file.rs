@@ -1,7 +1,7 @@
 //! `skein cluster apply` with a real sshd and sudo: three bare machines, and a fourth host as the operator's laptop.
-//!
-//! The hosts have no systemd. Their `systemctl` only releases an agent that is waiting to start.
-//! With `SKEIN_CLIENT_BIN`, the laptop runs that client-only build.
+
+mod hosts;
+mod life;
 
 use std::time::Duration;
 
@@ -9,37 +9,13 @@ use nix::sys::signal::Signal;
 use testbed::host::Process;
 
 use crate::support::cases::{cases, run_in_order};
-use crate::support::shell::{expect_exit, expect_success, sh, srv_file};
+use crate::support::shell::{expect_success, sh, srv_file};
 use crate::support::world::World;
+use hosts::{SESSION, assert_no_secret, await_systemctl, expect, write};
 
 const LAPTOP: usize = 3;
 const APPLY: &str = "skein cluster apply -f cluster.yaml --ssh-config ssh_config";
 const DIFF: &str = "skein cluster diff -f cluster.yaml --ssh-config ssh_config";
-const SESSION: &str = "cd /srv; export KUBECONFIG=/srv/kube/config HOOK=http://127.0.0.1:1/hunter2";
-
-const LAPTOP_SETUP: &str = r#"set -e; cd /srv
-ssh-keygen -q -t ed25519 -N '' -f key
-printf 'IdentityFile /srv/key\nUserKnownHostsFile /srv/known_hosts\n' >ssh_config
-echo hunter2 >password
-mkdir package
-printf '#!/bin/sh\nexec /opt/skein "$@"\n' >package/skein
-chmod +x package/skein
-echo '[Service]' >package/skein.service
-tar -czf skein.tar.gz package"#;
-
-const MACHINE_SETUP: &str = r#"set -e; cd /usr/local/bin
-touch /opt/skein; mount --bind skein /opt/skein; umount skein; rm skein
-printf '#!/bin/sh\nwhile [ -e /srv/hold ]; do sleep 0.1; done\ncase $1 in *start) touch /run/started ;; esac\n' >systemctl
-chmod +x systemctl
-mkdir -p /run/systemd/system /etc/systemd/system /run/sshd
-useradd --create-home --shell /bin/bash deployer
-echo 'printf "a login script without a line break"' >/home/deployer/.bashrc
-printf 'Defaults logfile=/srv/sudo.log\ndeployer ALL=NOPASSWD: ALL\n' >/etc/sudoers.d/deployer
-usermod -p '*' deployer; usermod -p '*' root
-ssh-keygen -q -t ed25519 -N '' -f /srv/host_key"#;
-
-const SSHD: &str = "exec /usr/sbin/sshd -D -e -f /dev/null -h /srv/host_key \
-    -o AuthorizedKeysFile=/srv/authorized_keys -o StrictModes=no";
 
 const CLUSTER: &str = "apiVersion: skein.dev/v1
 kind: Cluster
@@ -69,28 +45,10 @@ settings:
 
 #[test]
 fn bare_machines_become_a_cluster_from_one_file() {
-    let world = World::without_agents(4, "cluster-file");
-    sh(&world, LAPTOP, LAPTOP_SETUP);
-    write(&world, LAPTOP, "cluster.yaml", CLUSTER);
+    let world = &World::without_agents(4, "cluster-file");
+    let servers = hosts::prepare(world);
+    write(world, LAPTOP, "cluster.yaml", CLUSTER);
 
-    if let Some(client) = std::env::var_os("SKEIN_CLIENT_BIN") {
-        std::fs::copy(client, world.host(LAPTOP).srv_path().join("client")).unwrap();
-        sh(&world, LAPTOP, "mount --bind /srv/client /usr/local/bin/skein");
-        expect_exit(&world, LAPTOP, "skein version", 0, "client only");
-    }
-
-    let mut servers = Vec::new();
-    for index in 0..LAPTOP {
-        sh(&world, index, MACHINE_SETUP);
-        write(&world, index, "authorized_keys", &srv_file(&world, LAPTOP, "key.pub"));
-        await_systemctl(&world, index);
-
-        let server = world.host(index).spawn(["sh", "-c", SSHD]).unwrap();
-        world.until("sshd listens", || server.stderr().contains("listening"));
-        servers.push(server);
-    }
-
-    let world = &world;
     run_in_order(cases![
         an_unknown_host_key_stops_everything(world),
         a_second_apply_is_refused_and_a_killed_one_is_resumed(world),
@@ -103,18 +61,6 @@ fn bare_machines_become_a_cluster_from_one_file() {
     ]);
 }
 
-fn write(world: &World, index: usize, name: &str, text: &str) {
-    std::fs::write(world.host(index).srv_path().join(name), text).unwrap();
-}
-
-fn await_systemctl(world: &World, index: usize) {
-    let host = world.host(index);
-    let parent = host.cgroup_parent();
-    let line =
-        format!("until [ -e /run/started ]; do sleep 0.1; done; exec skein agent --cgroup-parent {parent}");
-    host.start_program_as_agent(vec!["/bin/sh".into(), "-c".into(), line], false).unwrap();
-}
-
 fn reset(world: &World, index: usize) {
     let host = world.host(index);
     host.stop_agent(Signal::SIGTERM).unwrap();
@@ -124,21 +70,8 @@ fn reset(world: &World, index: usize) {
     await_systemctl(world, index);
 }
 
-/// Runs a line on the laptop. No output may have a secret.
-#[track_caller]
-fn expect(world: &World, line: &str, code: i32, text: &str) -> String {
-    let output = expect_exit(world, LAPTOP, &format!("{SESSION}; {line}"), code, text);
-    assert_no_secret(&output);
-    output
-}
-
-#[track_caller]
-fn assert_no_secret(text: &str) {
-    assert!(["hunter2", "skein1.", "skein-recovery1"].iter().all(|secret| !text.contains(secret)), "{text}");
-}
-
 fn an_unknown_host_key_stops_everything(world: &World) {
-    let keys = [0, 1, 2].map(|index| format!("host{} {}", index + 1, srv_file(world, index, "host_key.pub")));
+    let keys = hosts::host_keys(world);
     write(world, LAPTOP, "known_hosts", &keys[..2].concat());
     expect(world, &format!("{APPLY} --package skein.tar.gz"), 1, "host3: Host key verification failed");
 

@@ -12,7 +12,7 @@ use testbed::KillMode;
 use crate::support::cases::{cases, run_in_order};
 use crate::support::receiver::Receiver;
 use crate::support::services::apply_service;
-use crate::support::shell::{expect_exit, sh, try_sh};
+use crate::support::shell::{expect_exit, sh, try_sh, until_prints};
 use crate::support::world::{World, pod, web_deployment};
 
 const NODE_PORT: u16 = 30080;
@@ -101,8 +101,10 @@ fn nodes_reboot_in_turn_until_one_does_not_return() {
     run_in_order(cases![
         all_nodes_reboot_once_and_no_request_fails(world),
         a_budget_holds_the_run_until_it_is_cancelled(world),
+        the_last_ready_replica_with_local_data_holds_the_run(world),
+        a_package_manager_at_work_holds_the_run(world),
         the_window_reboots_only_the_node_that_requires_it(world),
-        a_broken_link_between_the_other_voters_prevents_a_reboot(world),
+        a_broken_link_between_the_other_voters_is_known_to_every_operation(world),
         a_missing_node_stops_the_run_and_is_reported(world),
     ]);
 }
@@ -191,6 +193,50 @@ fn a_budget_holds_the_run_until_it_is_cancelled(world: &World) {
     sh(world, 0, "skein delete poddisruptionbudget/web deployment/web");
 }
 
+fn the_last_ready_replica_with_local_data_holds_the_run(world: &World) {
+    let mut database = web_deployment("db", 2);
+    database["kind"] = json!("StatefulSet");
+    database["spec"]["serviceName"] = json!("db");
+
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
+    database["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": claim}]);
+
+    let container = &mut database["spec"]["template"]["spec"]["containers"][0];
+    container["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+    container["readinessProbe"] =
+        json!({"exec": {"command": ["sh", "-c", "[ $(hostname) = db-0 ]"]}, "periodSeconds": 1});
+
+    world.apply(0, &database);
+    world.until("the second pod runs, but is not ready", || world.pod_phase(0, "db-1") == "Running");
+    let node = world.get(0, "pod", "db-0")["spec"]["nodeName"].as_str().unwrap().to_string();
+
+    let reason = "pod default/db-0 is the last ready one";
+    reboot(world, &format!("{node} --detach"), 0, reason);
+    until_status(world, &format!("checking ({reason}"));
+    reboot(world, "--cancel", 0, "The run is cancelled");
+    reboot(world, "--wait", 1, "cancelled by");
+
+    assert!(requesting_hosts(world).is_empty());
+    sh(world, 0, "skein delete statefulset/db pvc/data-db-0 pvc/data-db-1");
+}
+
+/// The host's root is a private overlay, so dpkg locks no file of this machine.
+fn a_package_manager_at_work_holds_the_run(world: &World) {
+    let line = "until [ -e /srv/installed ]; do sleep 0.1; done | dpkg --set-selections";
+    let dpkg = world.host(2).spawn(["sh", "-c", line]).unwrap();
+
+    let reason = "dpkg is changing packages on host3";
+    until_prints(world, "skein node drain host3 --dry-run 2>&1", reason);
+    reboot(world, "host3 --detach", 0, "1. host3");
+    until_status(world, reason);
+    assert!(requesting_hosts(world).is_empty());
+
+    sh(world, 2, "touch /srv/installed");
+    dpkg.wait(LONG_TIMEOUT).unwrap();
+    power_on(world, power_off_next(world));
+    reboot(world, "--wait", 0, "Done: 1 rebooted");
+}
+
 fn the_window_reboots_only_the_node_that_requires_it(world: &World) {
     sh(world, 1, "touch /run/reboot-required && skein cordon host2");
     let window =
@@ -213,7 +259,7 @@ fn the_window_reboots_only_the_node_that_requires_it(world: &World) {
     sh(world, 0, "skein uncordon host2");
 }
 
-fn a_broken_link_between_the_other_voters_prevents_a_reboot(world: &World) {
+fn a_broken_link_between_the_other_voters_is_known_to_every_operation(world: &World) {
     let status: Value = serde_json::from_str(&sh(world, 0, "skein cluster status -o json")).unwrap();
     let mut others = vec!["host1", "host2", "host3"];
     let index = others.iter().position(|name| status["leader"] == *name).unwrap();
@@ -225,6 +271,8 @@ fn a_broken_link_between_the_other_voters_prevents_a_reboot(world: &World) {
     let drain = format!("skein node drain {leader} --dry-run 2>&1");
     world.until("a drain warns", || try_sh(world, index, &drain).1.contains(&reason));
     expect_exit(world, index, &format!("skein node reboot {leader} --dry-run"), 1, &reason);
+    expect_exit(world, index, &format!("skein chaos isolate {leader} --yes"), 1, &reason);
+    expect_exit(world, index, "skein cluster check-failover", 3, &reason);
 
     world.testbed.heal().unwrap();
     world.until("the link is back", || try_sh(world, 0, "skein node reboot --all --dry-run").0 == 0);

@@ -103,13 +103,18 @@ def upgrade(fleet: Fleet, writer: Writer) -> None:
     def container() -> str:
         return str(fleet.machines.get(f"{CORE}/pods/{writer.pod}")["status"]["containerStatuses"][0]["containerID"])
 
+    def cluster_version() -> int:
+        return int(fleet.machines.get("/skein/v1/cluster")["version"]["cluster"])
+
     container_before = container()
+    version_before = cluster_version()
+
     command = ["--package", fleet.package, "--upgrade", "--timeout", "5m", "--strict"]
     fleet.from_file("apply", *command)
 
     for version in fleet.machines.on_all("dpkg-query --show --showformat '${Version}' skein"):
         check(f"_{version}_" in fleet.package, f"a machine has the package {version}")
-    check(not fleet.machines.get("/skein/v1/cluster")["version"].get("waitsFor"), "a node runs the old binary")
+    check(cluster_version() > version_before, "a node runs the old binary")
     check(container() == container_before, "the upgrade has restarted the writer")
 
     check(fleet.from_file("apply", *command).endswith("No changes."), "a second upgrade changed something")

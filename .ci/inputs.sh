@@ -60,7 +60,7 @@ inputs encryption 'netfabric/src/encryption*' netfabric/src/kernel/wireguard.rs 
 inputs nfs '*/nfs.rs' crates/api/src/nfs "${without_tests[@]}"
 inputs architecture '*/sys.rs' crates/runtime/src/bundle/seccomp.rs Cargo.lock scripts/{release,static-pie}.sh scripts/setup/toolchain.sh
 inputs reboots 'agent/operations/src/reboot*' 'cli/commands/src/commands/cluster/document*' "${without_tests[@]}"
-inputs fleet '*/obstacles*' '*/witness.rs' 'cli/commands/src/commands/cluster/'{document,drain,upgrade}'*' packaging "${without_tests[@]}"
+inputs fleet '*/obstacles.rs' crates/control/src/obstacles '*/witness.rs' 'cli/commands/src/commands/cluster/'{document,drain,upgrade}'*' packaging "${without_tests[@]}"
 inputs client Cargo.toml cli/Cargo.toml cli/commands/Cargo.toml cli/src/main.rs crates/portable 'cli/commands/src/platform*' scripts/client.sh
 inputs retention '*retention.rs' '*/garbage.rs' agent/disks/src/images/retention "${without_tests[@]}"
 inputs fuzz-driver testbed/fuzz scripts/fuzz-guided.sh

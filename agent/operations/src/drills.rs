@@ -31,7 +31,8 @@ use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 pub use admission::DrillError;
-use records::Record;
+
+use crate::drill_record::{self, Record};
 
 /// What drills use on one node.
 pub struct Drills {
@@ -71,8 +72,8 @@ impl Drills {
         store.linearizable_view().await.ok_or_else(no_leader)?;
 
         // A node whose drill has just ended counts as down until it has returned and deleted its record.
-        let have_returned = |view: &View| records::all(view).iter().all(Record::is_running);
-        let mut changes = store.subscribe().prefix(records::PREFIX);
+        let have_returned = |view: &View| drill_record::all(view).iter().all(Record::is_running);
+        let mut changes = store.subscribe().prefix(drill_record::PREFIX);
         let _ = timeout(timing::DRILL_RETURN, changes.wait_for(have_returned)).await;
 
         let member = admission::check(&store.view(), &request)?;
@@ -104,7 +105,7 @@ impl Drills {
         };
 
         // On a slow node, the drill can take effect before the response has left.
-        match records::of_node(&store.view(), &member.name)
+        match drill_record::of_node(&store.view(), &member.name)
             .filter(|record| record.drill.id == start_request.id)
         {
             Some(record) => Ok(DrillResponse { drill: record.current(), effects: Vec::new() }),
@@ -123,7 +124,7 @@ impl Drills {
 
     /// The records of the other nodes.
     fn remote_records(&self, view: &View) -> impl Iterator<Item = Record> {
-        records::all(view).into_iter().filter(|record| record.drill.node != self.cluster.name())
+        drill_record::all(view).into_iter().filter(|record| record.drill.node != self.cluster.name())
     }
 
     pub async fn status(&self) -> DrillStatus {

@@ -2,6 +2,7 @@
 
 pub mod controllers;
 pub mod doctor;
+mod drill_record;
 pub mod drills;
 pub mod monitor;
 pub mod node;

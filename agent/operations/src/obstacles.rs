@@ -26,7 +26,7 @@ use control::obstacles::{NodeObservations, Observations, Survey, broken_links};
 use futures_util::future::join_all;
 use raft_store::{NodeId, View};
 
-use crate::{drills, reboot_record};
+use crate::{drill_record, reboot_record};
 
 const PACKAGE_WORK_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -48,7 +48,7 @@ pub async fn observe(cluster: &Cluster, pings: &Pings, view: &View) -> Observati
         unavailable: names(silent_voters.chain(unable_to_write(store, view)).collect()),
         suspects: names(cluster.suspects()),
         broken_links: broken_links(&store::list_shared(view, Node::KIND, None)),
-        drills: drills::records::all(view).into_iter().map(|record| record.drill.node).collect(),
+        drills: drill_record::all(view).into_iter().map(|record| record.drill.node).collect(),
         is_reboot_running: reboot.as_ref().is_some_and(|run| run.is_running()),
         rebooting_node: reboot.as_ref().and_then(|run| run.ordered()).map(|order| order.node.clone()),
         is_backup_running: History::from_view(view).running.is_some(),

@@ -12,6 +12,7 @@ use raft_store::View;
 use serde::{Deserialize, Serialize};
 
 use super::records;
+use crate::drill_record;
 
 /// A drill was refused, or could not be started or ended. Sent between nodes as JSON.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -73,7 +74,7 @@ pub fn check(view: &View, request: &DrillRequest) -> Result<Member, DrillError> 
     if !records::is_enabled(view) {
         return Err(DrillError::Disabled);
     }
-    if records::of_node(view, &node).is_some() {
+    if drill_record::of_node(view, &node).is_some() {
         return Err(DrillError::Running { node });
     }
 

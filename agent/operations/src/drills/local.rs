@@ -12,7 +12,7 @@ use api::skein_v1::Drill;
 use images::files;
 use serde::{Deserialize, Serialize};
 
-use super::records::Record;
+use crate::drill_record::Record;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -1,29 +1,20 @@
-//! The drills' state in the store: the setting, and one record for each node in a drill.
-//!
-//! A record exists from before its drill takes effect until its node has returned. It expires if the node never does.
+//! Changes the drills' state in the store: the setting, and the [records](crate::drill_record).
 
-use std::time::Duration;
-
-use agent_cluster::clock;
 use agent_cluster::cluster::Cluster;
 use agent_cluster::events::Report;
-use agent_cluster::store::{
-    self, Attempts, Store, TransactError, TransactionBuilder, read_json, read_object,
-};
+use agent_cluster::store::{self, Attempts, Store, TransactError, TransactionBuilder, read_object};
 use agent_cores::timing;
 use api::keys;
-use api::skein_v1::{DRILL_DELAY, Drill};
+use api::skein_v1::Drill;
 use api::typed::Node;
-use netfabric::drill::StopToken;
 use raft_store::View;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::admission::{self, DrillError};
+use crate::drill_record::{Record, key, of_node};
 use crate::monitor::history;
 
-/// Followed by the node's name.
-pub const PREFIX: &str = "c/drills/";
 const SETTING_KEY: &str = "s/drills";
 
 #[derive(Default, Serialize, Deserialize)]
@@ -32,49 +23,6 @@ struct Setting {
     enabled: bool,
     /// Every drill writes its ID here, so that concurrent requests are admitted one at a time.
     last_drill: String,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Record {
-    pub drill: Drill,
-    /// Never sent to clients.
-    pub stop_token: StopToken,
-}
-
-impl Record {
-    /// The drill with its remaining time, by this node's wall clock.
-    pub fn current(&self) -> Drill {
-        let elapsed =
-            Duration::try_from(clock::wall().duration_since(self.drill.started)).unwrap_or_default();
-        self.with_remaining(self.duration().saturating_sub(elapsed))
-    }
-
-    pub fn is_running(&self) -> bool {
-        self.current().remaining_seconds > 0
-    }
-
-    pub fn with_remaining(&self, time: Duration) -> Drill {
-        let seconds = u64::try_from(time.as_millis().div_ceil(1_000)).unwrap_or(u64::MAX);
-        Drill { remaining_seconds: seconds.min(self.drill.seconds), ..self.drill.clone() }
-    }
-
-    /// The time from its admission to its end.
-    pub fn duration(&self) -> Duration {
-        DRILL_DELAY.saturating_add(Duration::from_secs(self.drill.seconds))
-    }
-}
-
-pub fn key(node: &str) -> String {
-    format!("{PREFIX}{node}")
-}
-
-pub fn all(view: &View) -> Vec<Record> {
-    view.prefix(PREFIX.as_bytes(), None).filter_map(read_json).collect()
-}
-
-pub fn of_node(view: &View, node: &str) -> Option<Record> {
-    view.get(key(node).as_bytes()).and_then(read_json)
 }
 
 pub fn is_enabled(view: &View) -> bool {

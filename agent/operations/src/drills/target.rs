@@ -23,8 +23,9 @@ use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
 use super::admission::{self, ClusterState, DrillError};
-use super::records::{self, Record};
+use super::records;
 use super::{Drills, StartRequest, local};
+use crate::drill_record::{self, Record};
 use crate::obstacles;
 
 fn node_error(error: impl ToString) -> DrillError {
@@ -218,8 +219,8 @@ impl Drills {
 /// Keeps this node's record and its drill consistent: if one has ended, so does the other. Runs until the process ends.
 pub async fn run(drills: Arc<Drills>) {
     let cluster = &drills.cluster;
-    let mut changes = cluster.store.subscribe().key(records::key(cluster.name()));
-    let recorded_drill = |view: &View| records::of_node(view, cluster.name()).map(|record| record.drill);
+    let mut changes = cluster.store.subscribe().key(drill_record::key(cluster.name()));
+    let recorded_drill = |view: &View| drill_record::of_node(view, cluster.name()).map(|record| record.drill);
     loop {
         // In this order: a drill that is starting holds the lock from before its record exists.
         let record = recorded_drill(&changes.view());

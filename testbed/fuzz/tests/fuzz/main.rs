@@ -275,6 +275,7 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
         Err("derived JSON, with a limit, from who may build"),
     ),
     ("agent/operations/src/monitor.rs", 1, Err("derived JSON of a proven member")),
+    ("agent/operations/src/obstacles/package_work.rs", 1, Err("derived JSON of this machine's logind")),
     ("agent/pods/src/builds/commit.rs", 1, Err("derived JSON of a proven member")),
     ("agent/network/src/network/encryption/saved.rs", 1, Err("this node's own file")),
     (

@@ -58,6 +58,8 @@ pub const LAYERS: &[(&str, &[&str])] = &[
             "controllers",
             "node",
             "reboot_record",
+            "drill_record",
+            "obstacles",
             "problems",
             "notifications",
             "doctor",

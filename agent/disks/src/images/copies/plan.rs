@@ -91,6 +91,10 @@ impl Nodes {
         self.0.get(name).is_some_and(|node| node.is_up)
     }
 
+    fn is_witness(&self, name: &str) -> bool {
+        self.0.get(name).is_some_and(|node| node.is_witness)
+    }
+
     pub fn are_all_cordoned(&self) -> bool {
         self.0.values().all(|node| node.is_cordoned || node.is_witness)
     }
@@ -208,7 +212,7 @@ pub fn plan(nodes: &Nodes, inventory: &Inventory, record: &Record) -> Plan {
     let extra_holders = safe_holders.get(TARGET_COPIES..).unwrap_or_default();
     holders.retain(|name| !extra_holders.contains(name));
     if safe_holders.len() >= TARGET_COPIES {
-        holders.retain(|name| !nodes.0[name].is_witness);
+        holders.retain(|name| !nodes.is_witness(name));
     }
 
     let confirmed = inventory.confirmed_holders(&holders, blobs);

@@ -123,7 +123,7 @@ fn unlisted_nodes_pools_and_receivers_are_only_mentioned() {
     let live = example_cluster();
 
     assert_eq!(titles(&plan(&document, &secrets, &live).unwrap()), "");
-    assert_eq!(notes(&document, &live.document).len(), 4 + 1 + 1);
+    assert_eq!(notes(&document, &live.document).len(), 5 + 1 + 1);
     assert!(notes(&Document::EMPTY, &live.document).is_empty());
 }
 

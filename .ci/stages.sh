@@ -218,7 +218,7 @@ replicated_stage vm-replicated-systemd 10 "" "replication packaging" "Replicated
 replicated_stage vm-replicated-rest 20 "" replication "Replicated volumes: scale, speed and lifecycle" "many large speed lifecycle"
 stage vm-reboots 20 binaries "vm-replicated reboots" "Installation over SSH, then reboots in turn under a web service and PostgreSQL" \
     'make package ARCH= && make vm-replicated ARGS=reboots'
-stage vm-fleet 25 "binaries build-7deed22" "vm-replicated fleet" \
+stage vm-fleet 22 "binaries build-7deed22" "vm-replicated fleet" \
     "From a laptop: install 0.4.0, upgrade, replace a dead machine and retire another, under a writer" \
     'make package ARCH= && make vm-replicated ARGS=fleet'
 

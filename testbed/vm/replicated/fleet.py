@@ -25,6 +25,7 @@ REPLACEMENT = "host4"
 WITNESS = "host5"
 FILES = ["-f", "cluster.json", "--ssh-config", "ssh_config"]
 EXIT_INCOMPLETE = 3
+TRACES = "/usr/bin/skein /var/lib/skein/member /var/lib/skein/volumes/*.replica /sys/block/drbd*"
 
 
 class Fleet:
@@ -151,8 +152,8 @@ def retire(fleet: Fleet, writer: Writer) -> None:
     check("--accept-data-loss" in refusal, "the backup directory was no obstacle")
 
     fleet.from_file("uninstall", leaving, "--yes")
-    leftovers = "command -v skein; ls -d /var/lib/skein/member /var/lib/skein/volumes/*.replica /sys/block/drbd* 2>/dev/null; true"
-    check(not (output := machines.shell(leaving, leftovers)), f"{leaving} still has: {output}")
+    leftovers = machines.shell(leaving, f"ls -d {TRACES} 2>/dev/null || true")
+    check(not leftovers, f"{leaving} still has: {leftovers}")
 
     machines.cut_power(leaving)
     machines.nodes.remove(leaving)
@@ -163,7 +164,7 @@ def retire(fleet: Fleet, writer: Writer) -> None:
 
 def back_up(fleet: Fleet, writer: Writer) -> None:
     """Restores the writer's volume with restic alone, outside the machines."""
-    expected = writer.check_nothing_lost(FIRST)
+    expected = set(writer.acknowledged)
     backup_id = re.findall(r"[Bb]ackup (\d[\w-]+)", fleet.skein("backup", "create"))[0]
     (volume,) = json.loads(fleet.skein("backup", "inspect", backup_id, "-o", "json"))["volumes"]
 

@@ -159,14 +159,15 @@ pub async fn join(keyring: &KeyAccess, request: &JoinRequest) -> Result<JoinResp
         return Err(JoinError::BadName(request.name.clone()));
     }
 
-    let was_witness = super::witness::is_marked(&view, &request.name);
+    // A restore keeps a node's labels, but not its member record. A repeated join finds them on the Node.
+    let was_witness = NodeSettings::saved(&view, &request.name).is_some_and(|settings| settings.is_witness())
+        || super::witness::is_marked(&view, &request.name);
     let role = match requested_role {
         Role::Witness if view.version() < control::features::WITNESSES => {
             return Err(JoinError::WitnessUnsupported);
         }
         Role::Witness if record.no_voter => return Err(JoinError::WitnessWithoutVote),
         Role::Ordinary if record.no_voter => Role::NoVoter,
-        // A restore keeps the Node objects, but not the members.
         Role::Ordinary if view.version() >= control::features::WITNESSES && was_witness => Role::Witness,
         role => role,
     };

@@ -70,6 +70,10 @@ impl NodeSettings {
             .ok()
     }
 
+    pub fn is_witness(&self) -> bool {
+        self.labels.contains_key(api::members::WITNESS)
+    }
+
     /// Adds the settings to a new Node.
     pub fn apply(self, node: &mut Object) {
         for (name, value) in self.labels {

@@ -146,7 +146,7 @@ pub fn candidates(view: &View) -> Vec<Candidate> {
     let dead = nodes_with_health(view, |health| health != Health::Healthy);
     let members = read_members(view);
 
-    // A witness that is the only voter would lead for good.
+    // A witness that is the only voter would never hand over.
     let has_one_voter = wanted_voters(eligible_count(view), pinned_count(view)) == 1;
     let describe = |member: &Member| {
         let candidate = candidate(view, member, &dead);

@@ -168,7 +168,7 @@ pub enum Refusal {
     #[error("every machine has noVoter or witness: the first node of a cluster must be an ordinary one")]
     NoVoter,
     #[error(
-        "{0}: {1}\n    Its identity cannot be verified. If it is dead for good, run 'skein node rm {0}' instead"
+        "{0}: {1}\n    Its identity cannot be verified. If it will not return, run 'skein node rm {0}' instead"
     )]
     Unverified(String, String),
     #[error(

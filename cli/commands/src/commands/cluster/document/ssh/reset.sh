@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154
-# Stops the agent for good, and resets the node.
+# Stops and disables the agent, and resets the node.
 enter_work_directory
 
 attempt systemctl disable --now skein || ! systemctl is-active --quiet skein || give_up

@@ -120,12 +120,12 @@ pub fn notes(desired: &Document, live: &Document) -> Vec<String> {
                 "node {name} keeps the address {address}: see 'skein node set-address --help'"
             ));
         }
-        if machine.no_voter.is_some() && machine.may_vote() != node.may_vote() {
+        if machine.may_vote() != node.may_vote() {
             notes.push(format!(
                 "node {name} keeps its noVoter: to change it, remove the node and use --rejoin"
             ));
         }
-        if machine.witness.is_some() && machine.is_witness() != node.is_witness() {
+        if machine.is_witness() != node.is_witness() {
             notes.push(format!(
                 "node {name} keeps its role: to change 'witness', remove the node and use --rejoin"
             ));

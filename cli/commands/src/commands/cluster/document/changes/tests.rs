@@ -117,6 +117,16 @@ fn what_cannot_be_applied_fails_the_whole_plan() {
 }
 
 #[test]
+fn role_that_is_deleted_from_the_file_is_mentioned() {
+    let machine = |field: &str| fragment(&format!("machines: [{{name: a, host: a.test, {field}}}]")).0;
+
+    for field in ["witness: true", "noVoter: true"] {
+        assert_eq!(notes(&machine(""), &machine(field)).len(), 1, "{field}");
+        assert_eq!(notes(&machine(field), &machine(field)), [""; 0]);
+    }
+}
+
+#[test]
 fn unlisted_nodes_pools_and_receivers_are_only_mentioned() {
     let (document, secrets) =
         fragment("machines: []\naddressPools: []\nsettings: {notifications: {receivers: []}}");

@@ -13,7 +13,7 @@ packages=systemd,systemd-sysv,dbus,udev,procps,iproute2,nftables,openssh-server,
 case ${2:-debian-12} in
     debian-12) suite=bookworm arch=amd64 packages+=,grub-pc-bin,nfs-kernel-server,tcpdump,drbd-utils,e2fsprogs,mount ;;
     # With AppArmor and the NSS modules of a desktop installation. tcpdump brings an AppArmor profile.
-    debian-13) suite=trixie arch=amd64 packages+=,network-manager,libpam-systemd,systemd-resolved,libnss-resolve,libnss-myhostname,apparmor,tcpdump ;;
+    debian-13) suite=trixie arch=amd64 packages+=,network-manager,libpam-systemd,systemd-resolved,libnss-resolve,libnss-myhostname,apparmor,tcpdump,drbd-utils,e2fsprogs,mount ;;
     debian-12-arm64) suite=bookworm arch=arm64 ;;
     minimal) suite=bookworm arch=amd64 ;;
     minimal-13 | minimal-unstable) suite=trixie arch=amd64 ;;

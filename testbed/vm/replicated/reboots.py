@@ -123,7 +123,24 @@ def deploy_web(machines: Machines) -> None:
     until("the service's address", lambda: fetch(POOL_ADDRESS, 80))
 
 
+def check_inhibitor(machines: Machines) -> None:
+    node = machines.nodes[-1]
+
+    def require_obstacles(expected: list[str]) -> None:
+        obstacles = machines.get(f"/skein/v1/nodes/{node}/obstacles?operation=reboot")["obstacles"]
+        messages = [obstacle["message"] for obstacle in obstacles if obstacle["kind"] == "packageManager"]
+        require(messages == expected, f"the obstacles are {obstacles}")
+
+    machines.shell(node, "systemd-run --unit inhibitor systemd-inhibit --what shutdown --who tester --why testing sleep infinity")
+    until("the inhibitor to be found", lambda: require_obstacles([f"tester blocks the shutdown (testing) on {node}"]))
+
+    machines.shell(node, "systemctl stop inhibitor")
+    until("the inhibitor to end", lambda: require_obstacles([]))
+    print("ok  an inhibitor of logind is an obstacle to a reboot")
+
+
 def run(machines: Machines) -> None:
+    check_inhibitor(machines)
     deploy_web(machines)
     claim = database.deploy(machines)
 

@@ -15,6 +15,9 @@ use nix::unistd::{Gid, Group};
 
 use crate::logging;
 
+/// Without optimization, the API's dispatcher alone takes over 1 MiB, because each handler's future has its own place.
+const STACK_BYTES: usize = if cfg!(debug_assertions) { 8 << 20 } else { 2 << 20 };
+
 /// The largest request, a registry manifest, must fit.
 const MIN_USER_MEMORY_BYTES: u64 = 4 << 20;
 const MIN_RESERVED_MEMORY_BYTES: u64 = 64 << 20;
@@ -230,8 +233,11 @@ impl Agent {
         };
 
         let workers = agent::client_runtime::worker_count();
-        let runtime =
-            tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(workers)
+            .thread_stack_size(STACK_BYTES)
+            .enable_all()
+            .build()?;
         if self.stand_in {
             let result = runtime.block_on(agent::stand_in::run(&config.data));
             result.map_err(|error| CommandError::Failed(error.to_string()))?;

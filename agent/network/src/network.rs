@@ -25,6 +25,7 @@ mod publishing;
 mod replication;
 pub mod resolv_conf;
 mod routed;
+mod seclusion;
 pub(crate) mod services;
 mod stable_addresses;
 mod state;
@@ -193,6 +194,7 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
         .prefix(roster::MEMBER_PREFIX)
         .prefix(fixed::CLAIMS_PREFIX)
         .prefix(stable_addresses::PREFIX)
+        .key(control::stack_updates::RUN_KEY)
         .prefix(agent_members::members::encryption::REPORT_PREFIX)
         .kinds(&kinds)
         .kinds(&[api::typed::IngressClass::KIND, PersistentVolume::KIND])

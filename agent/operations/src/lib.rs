@@ -1,4 +1,4 @@
-//! The Node's status, the controllers' driver, the list of problems, notifications, checks, metrics, drills and reboots.
+//! The Node's status, the controllers' driver, the list of problems, notifications, checks, metrics, drills, reboots and the updates of stacks.
 
 pub mod controllers;
 pub mod doctor;
@@ -11,3 +11,4 @@ pub mod obstacles;
 pub mod problems;
 mod reboot_record;
 pub mod reboots;
+pub mod stack_updates;

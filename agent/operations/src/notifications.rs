@@ -20,6 +20,7 @@ pub mod delivery;
 mod explanations;
 mod formats;
 mod heartbeat;
+pub mod notices;
 mod observations;
 mod planner;
 pub mod queue;

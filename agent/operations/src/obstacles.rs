@@ -2,7 +2,6 @@
 
 pub mod package_work;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use agent_cluster::cluster::Cluster;
@@ -19,7 +18,7 @@ use agent_members::members::voters;
 use agent_objects::objects::replicated;
 use agent_storage::backups::settings::{History, Settings};
 use api::errors::ApiError;
-use api::skein_v1::obstacles::{NodeObstacles, ObstacleKind, Operation};
+use api::skein_v1::obstacles::{Absence, NodeObstacles, ObstacleKind, Operation};
 use api::typed::Node;
 use control::features;
 use control::obstacles::{NodeObservations, Observations, Survey, broken_links};
@@ -39,14 +38,17 @@ pub async fn observe(cluster: &Cluster, pings: &Pings, view: &View) -> Observati
     let is_silent = async |id: NodeId| (id != me && !pings.agent_responds(mesh, id).await).then_some(id);
     let silent_voters = join_all(voters.into_iter().map(is_silent)).await.into_iter().flatten();
 
-    let names = |ids: BTreeSet<NodeId>| ids.into_iter().map(|id| mesh.name_of(id)).collect();
+    let name_of = |id: NodeId| mesh.name_of(id);
+    let mut unavailable = Absence::CannotWrite.of_all(unable_to_write(store, view).into_iter().map(name_of));
+    unavailable.extend(Absence::Silent.of_all(silent_voters.map(name_of)));
+
     let reboot = reboot_record::Record::of(view).map(|record| record.run);
     let backups = Settings::from_view(view).ok();
 
     Observations {
         members: voters::members(view),
-        unavailable: names(silent_voters.chain(unable_to_write(store, view)).collect()),
-        suspects: names(cluster.suspects()),
+        unavailable,
+        suspects: cluster.suspects().into_iter().map(name_of).collect(),
         broken_links: broken_links(&store::list_shared(view, Node::KIND, None)),
         drills: drill_record::all(view).into_iter().map(|record| record.drill.node).collect(),
         is_reboot_running: reboot.as_ref().is_some_and(|run| run.is_running()),

@@ -7,7 +7,7 @@ pub mod addresses;
 mod allocations;
 mod allowance;
 pub mod claims;
-mod dependencies;
+pub mod dependencies;
 pub mod devices;
 mod environment;
 pub mod fencing;

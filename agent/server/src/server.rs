@@ -84,6 +84,7 @@ pub struct ApiServer {
     pub images: Arc<Images>,
     pub access: Arc<PodAccess>,
     pub backups: Arc<agent_storage::backups::Backups>,
+    pub updater: Arc<agent_operations::stack_updates::Updater>,
     pub mover: Arc<agent_storage::volume_moves::Mover>,
     pub events: skein_api::containers::events::ContainerEvents,
     pub builder: Arc<Builder>,

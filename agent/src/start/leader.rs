@@ -13,6 +13,7 @@ use agent_members::members::{clock_check, fitness, reach, versions, voters};
 use agent_members::recovery::{announcement, consistency};
 use agent_operations::controllers::finished_pods;
 use agent_operations::monitor::{Monitor, autoscaler, history};
+use agent_operations::stack_updates::Updater;
 use agent_storage::backups::{self, Backups};
 use tokio::sync::watch;
 
@@ -24,6 +25,7 @@ pub async fn run(
     monitor: Arc<Monitor>,
     credential: Credential,
     backups: Arc<Backups>,
+    updater: Arc<Updater>,
 ) {
     let cluster = &keyring.cluster;
     let mut leadership = cluster.store.leadership();
@@ -60,6 +62,7 @@ pub async fn run(
                 () = backups::leader::lead(&backups, epoch) => {}
                 () = agent_operations::notifications::lead(&monitor.inspector, epoch) => {}
                 () = agent_operations::reboots::lead(&images.objects, &pings, epoch) => {}
+                () = updater.lead(epoch) => {}
                 () = sessions::run(&cluster.store) => {}
                 _ = leadership.wait_for(|state| state.epoch != Some(epoch)) => {}
             }

@@ -37,6 +37,7 @@ use agent_operations::drills::{self, Drills};
 use agent_operations::monitor::Monitor;
 use agent_operations::node::{StatusSources, shutdown};
 use agent_operations::problems::Inspector;
+use agent_operations::stack_updates::Updater;
 use agent_operations::{controllers, node, notifications};
 use agent_pods::builds::Builder;
 use agent_pods::pods;
@@ -218,6 +219,7 @@ pub(super) async fn start(
         monitor,
         credential.clone(),
         backups.clone(),
+        server.updater.clone(),
     ));
 
     spawn(agent_operations::monitor::history::report_quorum_losses(cluster.clone()));
@@ -302,6 +304,15 @@ fn api_server(
         ssh_requests: Default::default(),
     };
 
+    let mover = Arc::new(volume_moves::Mover::new(images.clone(), runtime.clone()));
+    let updater = Updater {
+        images: images.clone(),
+        backups: backups.clone(),
+        mover: mover.clone(),
+        pings: pings.clone(),
+        inspector: monitor.inspector.clone(),
+    };
+
     ApiServer {
         cluster: cluster.clone(),
         objects: objects.clone(),
@@ -309,7 +320,8 @@ fn api_server(
         recovery: Arc::new(Recovery::load(cluster.clone())),
         images: images.clone(),
         access: Arc::new(access),
-        mover: Arc::new(volume_moves::Mover::new(images.clone(), runtime.clone())),
+        mover,
+        updater: Arc::new(updater),
         events: Default::default(),
         builder: Arc::new(builder),
         monitor: monitor.clone(),

@@ -9,6 +9,7 @@ mod checks;
 mod directory;
 pub mod disaster;
 pub mod exposure;
+pub mod for_updates;
 mod hooks;
 pub mod jobs;
 pub mod leader;
@@ -53,6 +54,7 @@ use catalog::{Manifest, Removal, Snapshot};
 use checks::{CHECKS_KEY, Checks};
 use directory::Tunnel;
 use exposure::{ExposedPasswords, is_exposed};
+use for_updates::{UPDATE_REQUEST_KEY, check_no_update};
 use jobs::Job;
 use requests::{VOLUME_REQUEST_KEY, VolumeRequest};
 use restic::Restic;
@@ -392,6 +394,11 @@ impl Backups {
                 let node = is_directory.then(|| node.unwrap_or(self.cluster.name().into()));
                 if old_at_location.is_none_or(|old_settings| old_settings.node != node) {
                     check_idle(&view)?;
+                    // A stuck rollback may need the repository to be moved.
+                    if old_at_location.is_none() {
+                        check_no_update(&view)?;
+                    }
+
                     plan = plan
                         .expect_unchanged(HISTORY_KEY, view.get(HISTORY_KEY.as_bytes()))
                         .delete(HISTORY_KEY)
@@ -431,6 +438,7 @@ impl Backups {
     /// Forgets the repository, which also ends a running backup.
     pub async fn disable(&self) -> Result<BackupStatus, BackupError> {
         let view = self.linearizable_view().await?;
+        check_no_update(&view)?;
         let exposed_passwords = ExposedPasswords::read(&view, &self.objects.keys).await?;
 
         let plan = exposed_passwords.remember(TransactionBuilder::new(), &view);
@@ -439,6 +447,7 @@ impl Backups {
             .delete(HISTORY_KEY)
             .delete(REQUEST_KEY)
             .delete(VOLUME_REQUEST_KEY)
+            .delete(UPDATE_REQUEST_KEY)
             .delete(CHECKS_KEY);
         Ok(status(&self.write(plan).await?))
     }
@@ -480,6 +489,9 @@ impl Backups {
         let view = self.linearizable_view().await?;
         let backup = catalog::find(&snapshots, id)?;
         check_idle(&view)?;
+        if control::stack_updates::backups_in_use(&view).contains(id) {
+            check_no_update(&view)?;
+        }
 
         let busy_error =
             || BackupError::Invalid("a volume is being moved or restored: try again afterwards".into());

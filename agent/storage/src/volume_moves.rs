@@ -61,6 +61,11 @@ pub struct FillRequest {
 pub type Fill =
     Arc<dyn Fn(FillRequest) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>> + Send + Sync>;
 
+/// Fails with the reason why a move may not begin in this view.
+pub trait Precondition: Fn(&View) -> Result<(), String> + Clone + Send + 'static {}
+
+impl<F: Fn(&View) -> Result<(), String> + Clone + Send + 'static> Precondition for F {}
+
 pub struct Mover {
     cluster: Arc<Cluster>,
     objects: Objects,
@@ -93,8 +98,18 @@ impl Mover {
 
     /// Checks a request and records its move. With an `origin`, the data comes from the [`Fill`].
     pub async fn start(&self, request: MoveRequest, origin: Option<Value>) -> Result<VolumeMove, ApiError> {
+        self.start_if(request, origin, |_| Ok(())).await
+    }
+
+    pub async fn start_if(
+        &self,
+        request: MoveRequest,
+        origin: Option<Value>,
+        check: impl Precondition,
+    ) -> Result<VolumeMove, ApiError> {
         let dry_run = request.dry_run;
         self.begin(dry_run, move |view, setting, template| {
+            check(view)?;
             moves::plan(view, setting, &request, VolumeMove { origin: origin.clone(), ..template })
         })
         .await

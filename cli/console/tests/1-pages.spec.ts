@@ -21,6 +21,7 @@ const PAGES = {
   stacks: STACK,
   [`stacks/default/${STACK}`]: /\*:30880->8080\/tcp.*3 total/,
   [`stacks/default/${STACK}/logs`]: /(?=.*frontend is up)(?=.*worker is up)/,
+  [`stacks/default/${STACK}/images`]: /Check now.*Newer images.*Off/,
   pods: /pasword/,
   "pods/shop/db-0": /\d [KM]iB/,
   "pods/shop/db-0/logs": "checkpoint 1",

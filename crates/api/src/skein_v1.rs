@@ -28,6 +28,7 @@ mod remote_builds;
 mod replicated;
 mod rotation;
 mod secret_comparisons;
+mod stack_updates;
 #[cfg(test)]
 mod tests;
 mod tokens;
@@ -54,6 +55,7 @@ pub use remote_builds::*;
 pub use replicated::*;
 pub use rotation::*;
 pub use secret_comparisons::*;
+pub use stack_updates::*;
 pub use tokens::*;
 pub use users::*;
 pub use volumes::*;

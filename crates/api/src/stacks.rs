@@ -4,6 +4,7 @@ pub mod fuzzing;
 pub mod history;
 pub mod task;
 pub mod template;
+pub mod updates;
 
 use crate::Object;
 use crate::containers::sandbox::Sandbox;

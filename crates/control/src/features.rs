@@ -164,6 +164,8 @@ pub const EVACUATION: Version = RELEASE_0_5;
 pub const PACKAGE_WORK: Version = RELEASE_0_5;
 /// Witnesses. An older leader would give them addresses and copies.
 pub const WITNESSES: Version = RELEASE_0_5;
+/// Protected updates of stacks. An older node would start pods that must wait, and let traffic reach them.
+pub const STACK_UPDATES: Version = RELEASE_0_5;
 
 #[cfg(test)]
 mod tests {

@@ -61,6 +61,7 @@ mod revisions;
 mod runtime_class;
 mod scheduler;
 mod service;
+pub mod stack_updates;
 mod stateful_set;
 mod step;
 mod taints;

@@ -13,13 +13,15 @@ use api::members::UNTIL_ANNOTATION;
 use api::replication::NodeState;
 use api::skein_v1::ReplicatedVolume;
 use api::skein_v1::copies::LastCopies;
-use api::skein_v1::obstacles::{BrokenLinks, Obstacle, ObstacleKind, Operation, QuorumCheck};
+use api::skein_v1::obstacles::{
+    Absence, Absences, BrokenLinks, Obstacle, ObstacleKind, Operation, QuorumCheck,
+};
 use api::typed::Node;
 use api::{Kind, Object};
 use jiff::Timestamp;
 use raft_store::{NodeId, View};
 
-use crate::{conditions, health, moves};
+use crate::{conditions, health, moves, stack_updates};
 use pods::Pods;
 pub use pods::{NodePod, Replicas, Role, Tie, last_replicas};
 use volumes::Volumes;
@@ -45,7 +47,7 @@ pub struct Member {
 pub struct Observations {
     pub members: Vec<Member>,
     /// The voters that do not respond, and the nodes that cannot store writes.
-    pub unavailable: BTreeSet<String>,
+    pub unavailable: Absences,
     /// The nodes that gossip suspects.
     pub suspects: BTreeSet<String>,
     pub broken_links: BrokenLinks,
@@ -96,8 +98,10 @@ impl<'a> Survey<'a> {
             nodes.iter().filter(|node| operation != Operation::Upgrade && is_upgrading(node, now));
         let upgrading: BTreeSet<String> = marked_nodes.map(|node| node.name().into()).collect();
 
-        let mut voters =
-            Voters::new(view, &observations.members, &observations.unavailable | &observations.drills);
+        let mut absences = observations.unavailable.clone();
+        absences.extend(Absence::Drill.of_all(observations.drills.iter().cloned()));
+
+        let mut voters = Voters::new(view, &observations.members, absences);
         voters.restarting = upgrading.iter().chain(&observations.rebooting_node).cloned().collect();
         voters.broken_links.clone_from(&observations.broken_links);
 
@@ -150,6 +154,11 @@ impl<'a> Survey<'a> {
 
         obstacles.retain(|obstacle| !self.operation.ignores(obstacle.kind));
         obstacles
+    }
+
+    /// The operations in progress that this one does not ignore.
+    pub fn other_operations(&self) -> impl Iterator<Item = &Obstacle> {
+        self.operations.iter().filter(|obstacle| !self.operation.ignores(obstacle.kind))
     }
 
     pub fn quorum(&self, node: &str) -> QuorumCheck {
@@ -278,6 +287,10 @@ fn running_operations(
     }
     if moves::all_records(view).any(|record| !record.phase.has_ended()) {
         operations.push(Obstacle::new(ObstacleKind::VolumeMove, "", "a volume is being moved".into()));
+    }
+    if let Some(update) = stack_updates::running(view) {
+        let message = format!("stack {} is being updated", update.subject());
+        operations.push(Obstacle::new(ObstacleKind::StackUpdate, &update.subject(), message));
     }
 
     operations

@@ -41,6 +41,7 @@ mod rollouts;
 mod scale;
 mod single_writers;
 mod slots;
+mod stack_updates;
 mod stack_writers;
 mod stateful_sets;
 mod stranded_pods;

@@ -65,13 +65,21 @@ fn lost_quorum(reader: &Reader<'_>) -> Finding {
 fn voters(reader: &Reader<'_>, facts: &ClusterFacts) -> Finding {
     let present_count = facts.voter_count.saturating_sub(facts.missing_voters.len());
     let summary = format!("{present_count} of {} voters are up", facts.voter_count);
-    let Some(first) = facts.missing_voters.first() else { return Finding::healthy(summary) };
+    let mut causes = Vec::new();
 
-    let message = format!("Only {summary}. Missing: {}", listed(&facts.missing_voters));
-    let cause = Cause::degraded("VotersMissing", &message)
-        .remedy("Start the missing voter, or add a node to replace it");
+    if let Some(first) = facts.missing_voters.first() {
+        let message = format!("Only {summary}. Missing: {}", listed(&facts.missing_voters));
+        let cause = Cause::degraded("VotersMissing", &message)
+            .remedy("Start the missing voter, or add a node to replace it");
+        causes.push(nodes::blamed_on(reader, first, cause));
+    }
 
-    Finding::new(summary, [nodes::blamed_on(reader, first, cause)])
+    if facts.has_witness && facts.worker_count < 2 {
+        let message = "The cluster has a witness, but no second node that can take over its pods";
+        causes.push(Cause::degraded("WitnessWithoutStandby", message).remedy("Join an ordinary node"));
+    }
+
+    Finding::new(summary, causes)
 }
 
 fn store(size: &StoreSize) -> Finding {

@@ -91,6 +91,9 @@ pub struct ClusterFacts {
     pub voter_count: usize,
     /// The names of those that are down or have been removed.
     pub missing_voters: Vec<String>,
+    pub has_witness: bool,
+    /// The members that are not witnesses.
+    pub worker_count: usize,
     pub store: StoreSize,
     /// Why the leader cannot open the keyring, with the remedy.
     pub keyring_failure: Option<String>,

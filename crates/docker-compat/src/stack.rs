@@ -32,6 +32,7 @@ use api::Object;
 use api::containers::sandbox::Sandbox;
 use api::network::DEFAULT;
 use api::stacks::TASKS_PREFIX;
+use api::stacks::updates::{self, Milestone};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -202,6 +203,21 @@ impl Stack {
     }
 }
 
+impl Service {
+    /// An update that has no file starts the services in this order.
+    fn record_dependencies(&mut self) {
+        let milestone = |dependency: &Dependency| match dependency.condition {
+            Condition::Started | Condition::Replaced => Milestone::Started,
+            Condition::Healthy => Milestone::Healthy,
+            Condition::Completed => Milestone::Completed,
+        };
+        let entries =
+            self.dependencies.iter().map(|dependency| (dependency.service.clone(), milestone(dependency)));
+
+        updates::set_dependencies(&mut self.workload, &entries.collect());
+    }
+}
+
 /// The first of `objects` with this kind and name.
 pub fn find<'a>(objects: &'a [Object], kind: &str, name: &str) -> Option<&'a Object> {
     objects.iter().find(|object| object.kind() == kind && object.name() == name)
@@ -272,6 +288,9 @@ pub fn translate(mut project: Value, context: &Context<'_>) -> Result<Stack, Str
     groups::align(&mut services, &resources, context)?;
     groups::prefer_one_node(&services, &resources, context, &mut stack.shared);
     stack.services = sort_by_dependencies(services)?;
+    for service in &mut stack.services {
+        service.record_dependencies();
+    }
     stack.replicated_claims = resources.replicated_claims;
     stack.warnings = project.finish();
     context.availability.apply(&mut stack)?;

@@ -31,6 +31,7 @@ pub struct Services {
     stable_addresses: Arc<StableAddresses>,
     dns_port: Option<u16>,
     platform_pods: Arc<BTreeSet<Ipv4Addr>>,
+    secluded_pods: Arc<BTreeSet<Ipv4Addr>>,
     preference: Option<Preference>,
     holds: Arc<Holds>,
 }
@@ -104,6 +105,15 @@ impl Services {
 
     pub fn set_platform_pods(&mut self, addresses: BTreeSet<Ipv4Addr>) {
         self.platform_pods = Arc::new(addresses);
+    }
+
+    /// The addresses of the local pods whose filters apply to this node's own programs too.
+    pub fn secluded_pods(&self) -> &BTreeSet<Ipv4Addr> {
+        &self.secluded_pods
+    }
+
+    pub fn set_secluded_pods(&mut self, addresses: BTreeSet<Ipv4Addr>) {
+        self.secluded_pods = Arc::new(addresses);
     }
 
     pub fn stable_addresses(&self) -> &StableAddresses {

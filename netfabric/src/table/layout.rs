@@ -484,7 +484,15 @@ fn pass(desired: &Desired) -> Vec<String> {
 fn leave(desired: &Desired, local_dns: Option<Ipv4Addr>) -> Vec<String> {
     // A node can reach its own pods, for probes. Its proxy is subject to policies, like those of other nodes.
     let proxy = policy::jump(desired, &format!("ip ttl {} ", api::ingress::PROXY_TTL));
-    [unserved_jump(desired.service_cidr, local_dns)].into_iter().chain(proxy).collect()
+    let mut rules = vec![unserved_jump(desired.service_cidr, local_dns)];
+    rules.extend(proxy);
+
+    let secluded_pods = desired.services.secluded_pods();
+    if !secluded_pods.is_empty() {
+        rules.extend(policy::jump(desired, &format!("ip daddr {} ", set_literal(secluded_pods))));
+    }
+
+    rules
 }
 
 fn unserved_jump(cidr: Ipv4Net, local_dns: Option<Ipv4Addr>) -> String {

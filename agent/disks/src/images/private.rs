@@ -13,6 +13,7 @@ use api::Object;
 use api::pod_security::Level;
 use api::reference::Reference;
 use api::typed::Image;
+use images::Digest;
 use images::registry::{CONFIG_DIRECTORY, Credential, Registry, RegistryError};
 use raft_store::View;
 use tracing::debug;
@@ -34,11 +35,9 @@ enum ProofError {
     Timeout,
 }
 
-async fn request_manifest(image: &Reference, credentials: &[Credential]) -> Result<(), ProofError> {
+async fn request_digest(image: &Reference, credentials: &[Credential]) -> Result<Digest, ProofError> {
     let registry = Registry::new(image, Path::new(CONFIG_DIRECTORY), credentials)?;
-    tokio::time::timeout(TIMEOUT, registry.digest()).await.map_err(|_| ProofError::Timeout)??;
-
-    Ok(())
+    Ok(tokio::time::timeout(TIMEOUT, registry.digest()).await.map_err(|_| ProofError::Timeout)??)
 }
 
 impl Images {
@@ -62,6 +61,25 @@ impl Images {
         self.prove(image, namespace, credentials, &[namespace]).await
     }
 
+    /// The digest that a name has in its registry. It also tries this node's logins for these namespaces.
+    pub async fn ask_registry(
+        &self,
+        name: &Reference,
+        credentials: &[Credential],
+        login_namespaces: &[&str],
+    ) -> Result<Digest, String> {
+        let mut logins = self.logins.select(name, login_namespaces).await;
+
+        let mut result = request_digest(name, &logins.after(credentials)).await;
+        if let Err(ProofError::Registry(error)) = &result
+            && logins.renew(error).await
+        {
+            result = request_digest(name, &logins.after(credentials)).await;
+        }
+
+        result.map_err(|error| logins.explain(error.to_string(), self.cluster.name()))
+    }
+
     async fn prove(
         &self,
         image: &Object,
@@ -76,14 +94,7 @@ impl Images {
         let digest_reference = parse_name(&format!("{}/{}@{digest}", name.registry(), name.path()));
         let digest_reference = digest_reference.map_err(|error| error.to_string())?;
 
-        let mut logins = self.logins.select(&name, login_namespaces).await;
-        let mut result = request_manifest(&digest_reference, &logins.after(credentials)).await;
-        if let Err(ProofError::Registry(error)) = &result
-            && logins.renew(error).await
-        {
-            result = request_manifest(&digest_reference, &logins.after(credentials)).await;
-        }
-        result.map_err(|error| logins.explain(error.to_string(), self.cluster.name()))?;
+        self.ask_registry(&digest_reference, credentials, login_namespaces).await?;
 
         let add_namespace = |current: &Object| {
             let mut current = current.clone();

@@ -18,7 +18,7 @@ use agent_cluster::store::{self, Attempts, Store, TransactError, TransactionBuil
 use agent_cores::timing;
 use api::network::ClusterNetwork;
 use api::prefix::Ipv4Net;
-use api::skein_v1::obstacles::{ObstacleKind, Operation, QuorumCheck};
+use api::skein_v1::obstacles::{Absence, ObstacleKind, Operation, QuorumCheck};
 use api::typed::Node;
 use api::{Object, duration, keys};
 use raft_store::{NodeId, Transaction, View};
@@ -317,8 +317,8 @@ pub async fn remove(cluster: &Cluster, name: &str, force: bool) -> Result<(), Re
         let member = member.ok_or_else(|| RemoveError::Unknown(name.into()))?;
 
         let unreachable = members.iter().filter(|other| is_unreachable(cluster, &view, other));
-        let unreachable: BTreeSet<String> = unreachable.map(|other| other.name.clone()).collect();
-        let is_down = unreachable.contains(name);
+        let unreachable = Absence::Silent.of_all(unreachable.map(|other| other.name.clone()));
+        let is_down = unreachable.contains_key(name);
         let quorum = Voters::new(&view, &super::voters::members(&view), unreachable).without(name, is_down);
         check_removable(name, is_down, &quorum, force)?;
 
@@ -475,7 +475,8 @@ mod tests {
 
     fn remove_b(voters: &str, down: &str, force: bool) -> Result<(), RemoveError> {
         let names = |letters: &str| letters.chars().map(String::from).collect();
-        let quorum = QuorumCheck::without("b", &names(voters), &names(down), &BTreeSet::new());
+        let absences = Absence::Silent.of_all(down.chars().map(String::from));
+        let quorum = QuorumCheck::without("b", &names(voters), &absences, &BTreeSet::new());
 
         check_removable("b", down.contains('b'), &quorum, force)
     }

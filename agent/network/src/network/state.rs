@@ -18,6 +18,7 @@ use raft_store::{NodeId, Revision, View};
 
 use super::departures::Departures;
 use super::held_connections::HeldConnections;
+use super::seclusion::Seclusion;
 use super::services::{Excluded, Services};
 use super::stable_addresses::backends::Backends;
 use super::unhealthy::UnhealthyNode;
@@ -37,6 +38,7 @@ pub(super) struct NetworkState {
     pub services: Services,
     backends: Backends,
     policies: policies::Policies,
+    seclusion: Seclusion,
     replication_links: replication::Links,
     platform_pods: platform::PlatformPods,
     pub departures: Departures,
@@ -54,6 +56,7 @@ impl NetworkState {
             services: Services::new(&settings.network),
             backends: Backends::new(),
             policies: Default::default(),
+            seclusion: Seclusion::default(),
             replication_links: replication::Links::new(),
             platform_pods: platform::PlatformPods::new(),
             departures: Departures::new(),
@@ -76,6 +79,7 @@ impl NetworkState {
             .follow(view, |node| self.unhealthy_nodes.values().any(|unhealthy| unhealthy.name == node));
         has_changed |= self.backends.follow(view);
         has_changed |= self.policies.follow(view);
+        has_changed |= self.seclusion.follow(view);
         has_changed |= self.replication_links.follow(view);
         has_changed |= self.platform_pods.follow(view);
         self.services.follow(view) || has_changed || self.members.is_empty()
@@ -158,11 +162,14 @@ impl NetworkState {
         let (node_port_addresses, node_port_ranges) = published(publish_addresses, *local_address);
         let [local_dns, fallback_dns] = network.dns_addresses();
 
+        let mut filters = self.policies.filters(&pods, local_dns);
+        services.set_secluded_pods(self.seclusion.restrict(&mut filters, &pods));
+
         let mut desired = Desired {
             node: LocalNode { name: me.name.as_str().into(), underlay: *local_address },
             networks: local_networks.collect(),
             peers: members.iter().filter(|member| member.id != me.id).map(peer).collect(),
-            filters: self.policies.filters(&pods, local_dns),
+            filters,
             pods,
             service_cidr: network.service_cidr,
             allowed_sources: networks.allowed_sources(),

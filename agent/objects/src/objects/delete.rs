@@ -143,7 +143,7 @@ impl Objects {
 
             let object = decode_object(entry)?;
             match check_preconditions(target, &object, options)
-                .and_then(|()| self.guard_deletion(target.kind, &object))
+                .and_then(|()| self.guard_deletion(&view, target.kind, &object))
                 .and_then(|()| check_unused(target, &object, &view))
                 .and_then(|()| check(&object, &view))
             {

@@ -19,6 +19,7 @@ mod priority;
 mod replicated;
 mod sandbox;
 mod signing_requests;
+mod stack_updates;
 mod tmpfs;
 mod updates;
 
@@ -84,6 +85,9 @@ impl Objects {
             plan = references::mark_added(plan, view, kind, old, new);
             plan = image_pins::admit(plan, view, kind, old, new);
         }
+        if self.caller.is_some() && part != Part::Status && !admission.is_dry_run() {
+            plan = stack_updates::admit(plan, view, kind, old.unwrap_or(new))?;
+        }
         if let Some(caller) = &self.caller
             && part == Part::Main
         {
@@ -94,11 +98,11 @@ impl Objects {
     }
 
     /// Decides whether the caller may delete this object. The agent's own deletions have no caller.
-    pub(super) fn guard_deletion(&self, kind: &Kind, object: &Object) -> Result<(), ApiError> {
-        match &self.caller {
-            Some(caller) if !caller.user.is_admin() => gateways::check_deletion(caller, kind, object),
-            _ => Ok(()),
-        }
+    pub(super) fn guard_deletion(&self, view: &View, kind: &Kind, object: &Object) -> Result<(), ApiError> {
+        let Some(caller) = &self.caller else { return Ok(()) };
+        stack_updates::check(view, kind, object)?;
+
+        if caller.user.is_admin() { Ok(()) } else { gateways::check_deletion(caller, kind, object) }
     }
 
     /// Decides whether the caller may make this write, and adds what the decision rests on to its transaction. The

@@ -12,8 +12,10 @@ use api::reference::Reference;
 use api::stacks::{self, IMAGE_DIGESTS};
 use api::typed::{Image, PodTemplateSpec};
 use api::{Object, keys};
-use control::features;
 use control::revision_images::{PIN_PREFIX, pin_key, pinned_digest};
+use control::stack_updates::STATE_PREFIX;
+use control::stack_updates::schedule::StackState;
+use control::{features, stack_updates};
 use raft_store::View;
 
 use super::holds;
@@ -38,21 +40,35 @@ impl Pin {
 }
 
 /// The record that a pod without a pin would run.
-pub(super) fn record_of(view: &View, image: &str) -> Option<Object> {
+pub fn record_of(view: &View, image: &str) -> Option<Object> {
     record_by_name(view, image).or_else(|| holds::record(view, Reference::parse(image).ok()?.digest()?))
 }
 
-/// The digest in a template's list that an image's name resolves to now.
-pub(super) fn listed_digest<'a>(view: &View, template: PodTemplateSpec<'a>, image: &str) -> Option<&'a str> {
+/// The digest in a template's list that an image's name resolves to now, or that an update has given its stack.
+pub fn listed_digest<'a>(
+    view: &View,
+    namespace: &str,
+    template: PodTemplateSpec<'a>,
+    image: &str,
+) -> Option<&'a str> {
     let record = record_of(view, image)?;
-    stacks::image_digests(template).find(|digest| has_digest(&record, digest))
+    let tagged = stacks::image_digests(template).find(|digest| has_digest(&record, digest));
+
+    tagged.or_else(|| {
+        let stack = template.metadata().labels().get(stacks::STACK)?;
+        let state: StackState =
+            stack_updates::read(view, &stack_updates::key(STATE_PREFIX, namespace, stack))?;
+        let kept = state.kept_images.get(image)?;
+
+        stacks::image_digests(template).find(|digest| *digest == kept.running)
+    })
 }
 
 pub(super) fn images(template: PodTemplateSpec<'_>) -> impl Iterator<Item = &str> {
     template.spec().containers().map(|container| container.image())
 }
 
-/// The pins that the templates of all namespaces need.
+/// The pins that the templates of all namespaces need, including those that an update or its undo may store.
 pub fn needed(view: &View) -> Vec<Pin> {
     let mut pins = BTreeMap::new();
     if view.version() < features::REVISION_IMAGES {
@@ -70,11 +86,19 @@ pub fn needed(view: &View) -> Vec<Pin> {
                 }
 
                 let digest = pinned_digest(view, object.namespace(), template, image);
-                if let Some(digest) = digest.or_else(|| listed_digest(view, template, image)) {
+                if let Some(digest) =
+                    digest.or_else(|| listed_digest(view, object.namespace(), template, image))
+                {
                     pins.insert(key.clone(), Pin { key, digest: digest.into() });
                 }
             }
         }
+    }
+
+    for (key, digest) in
+        stack_updates::retained_revisions(view).into_iter().flat_map(|revision| revision.pins)
+    {
+        pins.entry(key.clone()).or_insert(Pin { key, digest });
     }
 
     pins.into_values().collect()
@@ -117,7 +141,7 @@ pub(super) fn admit(
         let kept_digest =
             kept_digest.filter(|kept| stacks::image_digests(new_template).any(|other| other == *kept));
         let digest = pinned_digest(view, namespace, new_template, image)
-            .or_else(|| listed_digest(view, new_template, image))
+            .or_else(|| listed_digest(view, namespace, new_template, image))
             .or(kept_digest);
 
         if let Some(digest) = digest {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use agent_cluster::store::list_shared;
 use api::kinds::Kind;
 use api::pod_security::template;
+use api::stacks::updates::updated_digest;
 use api::stacks::{self, IMAGE_DIGESTS, SERVICE, STACK};
 use api::typed::{ControllerRevision, DaemonSet, Deployment, PodTemplateSpec, ReplicaSet, Workload};
 use api::{Object, canonical};
@@ -69,7 +70,7 @@ fn annotation<'a>(workload: &'a Object, name: &str) -> Option<&'a str> {
 }
 
 /// Gives a stack's service the images that its tags name now, if a write restarts it or sets an image. A restart does not
-/// return to an image that the service was rolled back from.
+/// return to an image that the service was rolled back or updated from.
 pub fn follow_tags(old: &Object, new: &mut Object, view: &View) {
     let Some(digests) = annotation(old, IMAGE_DIGESTS) else { return };
     let is_restart = annotation(old, RESTARTED_AT) != annotation(new, RESTARTED_AT);
@@ -89,7 +90,10 @@ pub fn follow_tags(old: &Object, new: &mut Object, view: &View) {
         let is_kept = images(template_of(old)).any(|other| other == image);
         let pinned = pinned_digest(view, old.namespace(), template_of(old), image).filter(|_| is_kept);
         let record = record_of(view, image);
-        let record = record.filter(|record| pinned.is_none() || (is_restart && !history.has_image(record)));
+        let is_left = |record: &Object| {
+            history.has_image(record) || updated_digest(old, image, registry_digest(&record.0)).is_some()
+        };
+        let record = record.filter(|record| pinned.is_none() || (is_restart && !is_left(record)));
 
         if let Some(digest) = record.as_ref().map(|record| registry_digest(&record.0)).or(pinned)
             && !new_digests.iter().any(|other| other == digest)

@@ -17,6 +17,7 @@ use api::typed::{
 };
 use api::{Object, gateway, keys};
 use control::revision_images::digests_of;
+use control::stack_updates::{self, revision::Revision};
 use raft_store::{Entry, View};
 
 use super::network::user_title;
@@ -43,11 +44,12 @@ impl Graph {
     pub fn of_namespace(view: &View, namespace: &str) -> Graph {
         let prefixes = TEMPLATE_KINDS.map(|kind| keys::prefix(kind, Some(namespace)));
         Graph::of_entries(prefixes.iter().flat_map(|prefix| view.prefix(prefix.as_bytes(), None)))
+            .with_updates(view)
     }
 
     /// Complete for all images.
     pub fn of_images(view: &View) -> Graph {
-        Graph::of_image_users(view.prefix(keys::OBJECTS.as_bytes(), None))
+        Graph::of_image_users(view.prefix(keys::OBJECTS.as_bytes(), None)).with_updates(view)
     }
 
     /// The needs for images of these entries, which may be earlier versions.
@@ -79,7 +81,7 @@ impl Graph {
         }
 
         let entries = prefixes.iter().flat_map(|prefix| view.prefix(prefix.as_bytes(), None));
-        Graph::of_entries(entries.filter(|entry| mentions(entry, &texts)))
+        Graph::of_entries(entries.filter(|entry| mentions(entry, &texts))).with_updates(view)
     }
 
     /// Complete for one image record.
@@ -95,25 +97,39 @@ impl Graph {
         Graph::of_image_users(
             view.prefix(keys::OBJECTS.as_bytes(), None).filter(|entry| mentions(entry, &texts)),
         )
+        .with_updates(view)
     }
 
     fn of_entries<'a>(entries: impl Iterator<Item = &'a Entry>) -> Graph {
         let mut graph = Graph::default();
         for object in entries.filter_map(shared_object) {
-            for Need { thing, strength } in needs::of(&object) {
-                let user = User { object: object.clone(), strength, names_it: true };
-
-                match thing {
-                    Thing::Claims(family) => graph.families.push((family, User { names_it: false, ..user })),
-                    Thing::Preferred { kind, namespace, name } => {
-                        graph.add(Thing::Object { kind, namespace, name }, user)
-                    }
-                    thing => graph.add(thing, user),
-                }
-            }
+            graph.add_user(&object, Strength::Running);
         }
 
         graph
+    }
+
+    /// Adds the workloads that the update of a stack, or its undo, may store.
+    fn with_updates(mut self, view: &View) -> Graph {
+        for workload in stack_updates::retained_revisions(view).iter().flat_map(Revision::workloads) {
+            self.add_user(&Arc::new(workload), Strength::Rollback);
+        }
+
+        self
+    }
+
+    fn add_user(&mut self, object: &Arc<Object>, max_strength: Strength) {
+        for Need { thing, strength } in needs::of(object) {
+            let user = User { object: object.clone(), strength: strength.min(max_strength), names_it: true };
+
+            match thing {
+                Thing::Claims(family) => self.families.push((family, User { names_it: false, ..user })),
+                Thing::Preferred { kind, namespace, name } => {
+                    self.add(Thing::Object { kind, namespace, name }, user)
+                }
+                thing => self.add(thing, user),
+            }
+        }
     }
 
     fn add(&mut self, thing: Thing, user: User) {

@@ -29,6 +29,8 @@ pub enum DrillError {
     Running { node: String },
     #[error("the cluster would lose its quorum: {0}. To run the drill anyway, add --force")]
     Quorum(String),
+    #[error("no drill starts while {0}. To run it anyway, add --force")]
+    Obstacle(String),
     #[error("{0}")]
     Store(String),
     #[error("cannot change the drill's state on its node: {0}")]
@@ -103,12 +105,18 @@ pub struct Admitted {
 
 pub fn admit(request: &DrillRequest, state: &ClusterState) -> Result<Admitted, DrillError> {
     let voter_summary = &state.voter_summary;
-    let (refusals, warnings): (Vec<_>, Vec<_>) =
-        state.obstacles.iter().partition(|obstacle| Operation::Drill.is_stopped_by(obstacle.kind));
+    let (quorum_losses, warnings): (Vec<_>, Vec<_>) =
+        state.obstacles.iter().partition(|obstacle| obstacle.kind.ends_quorum());
+    let loses_quorum = !quorum_losses.is_empty();
 
-    let loses_quorum = !refusals.is_empty();
-    if loses_quorum && !request.force {
-        return Err(DrillError::Quorum(voter_summary.clone()));
+    let refusal = state.obstacles.iter().find(|obstacle| Operation::Drill.is_stopped_by(obstacle.kind));
+    if let Some(obstacle) = refusal
+        && !request.force
+    {
+        if loses_quorum {
+            return Err(DrillError::Quorum(voter_summary.clone()));
+        }
+        return Err(DrillError::Obstacle(obstacle.message.clone()));
     }
 
     let mut effects = vec![node_effect(request, state.pods)];

@@ -31,6 +31,10 @@ pub enum AlertName {
     ClaimUnhealthy,
     RouteUnhealthy,
     ObjectUnhealthy,
+    /// These three are sent once, and only for a stack with an update policy.
+    UpdateAvailable,
+    UpdateFailed,
+    UpdateSucceeded,
     /// Sent instead of a message that the receiver refuses, and never stored.
     MessageRefused,
     /// Sent on request, and never stored.
@@ -44,9 +48,8 @@ impl AlertName {
 
         match self {
             NodeDown | NodeUnfit | BackupFailed | VolumeDegraded | CredentialExpiring
-            | CertificateExpiring | VolumeFull | VolumeUnverified | RolloutFailed | MessageRefused | Test => {
-                true
-            }
+            | CertificateExpiring | VolumeFull | VolumeUnverified | RolloutFailed | UpdateAvailable
+            | UpdateFailed | UpdateSucceeded | MessageRefused | Test => true,
             QuorumLost | ClusterDegraded | DiskFilling | NodeDegraded | WorkloadUnhealthy | JobUnhealthy
             | ClaimUnhealthy | RouteUnhealthy | ObjectUnhealthy => false,
         }

@@ -1,6 +1,6 @@
 //! What the store holds for one receiver: the alerts that are announced to it, and the messages that it has yet to accept.
 //!
-//! Only the leader writes these keys, except for [a lost quorum](super::quorum_loss).
+//! Only the leader writes these keys, except for [notices](super::notices).
 //! A restore of the cluster drops them, so the problems of that time are announced again.
 
 use std::collections::BTreeMap;

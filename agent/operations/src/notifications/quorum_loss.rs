@@ -5,11 +5,9 @@ use api::skein_v1::{ClusterPart, Severity};
 use control::features;
 use jiff::Timestamp;
 use raft_store::View;
-use serde_json::json;
 
 use super::alert::{Alert, AlertId, AlertName, Change, Status, whole_seconds};
-use super::queue::{MAX_CHANGES, Queue};
-use super::settings::Receiver;
+use super::notices;
 
 /// A time without a leader, as one voter has seen it.
 pub struct QuorumLoss {
@@ -21,34 +19,14 @@ pub struct QuorumLoss {
 impl QuorumLoss {
     /// Adds its beginning and its end to each receiver's open group. The transaction then fails if one of those has
     /// changed since `view`.
-    pub fn announce(&self, mut transaction: TransactionBuilder, view: &View) -> TransactionBuilder {
+    pub fn announce(&self, transaction: TransactionBuilder, view: &View) -> TransactionBuilder {
         if view.version() < features::ALL_ALERTS {
             return transaction;
         }
 
-        for receiver in Receiver::all(view) {
-            let Some(alert) = receiver.select(&self.alert()) else { continue };
-            let is_silenced = receiver.silenced_until.is_some_and(|end| end > self.ended_at);
-
-            let queue = Queue::of(view, &receiver.id);
-            let mut group = queue.group();
-            group.push(Change {
-                status: Status::Firing,
-                time: whole_seconds(self.started_at),
-                alert: alert.clone(),
-            });
-            group.push(Change { status: Status::Resolved, time: whole_seconds(self.ended_at), alert });
-            if is_silenced || group.len() > MAX_CHANGES {
-                continue;
-            }
-
-            let key = queue.group_key();
-            transaction = transaction
-                .expect_unchanged(&key, view.get(key.as_bytes()))
-                .put(&key, json!(group).to_string());
-        }
-
-        transaction
+        let changes = [(Status::Firing, self.started_at), (Status::Resolved, self.ended_at)]
+            .map(|(status, time)| Change { status, time: whole_seconds(time), alert: self.alert() });
+        notices::announce(transaction, view, &changes, self.ended_at)
     }
 
     fn alert(&self) -> Alert {

@@ -52,6 +52,8 @@ pub(super) fn of(inputs: &Inputs) -> ClusterFacts {
         quorum_advice: inputs.unreachable_nodes.as_ref().and_then(|_| advice()),
         voter_count: view.members().voters.len(),
         missing_voters: missing_voters.collect(),
+        has_witness: members.iter().any(|member| member.witness),
+        worker_count: members.iter().filter(|member| !member.witness).count(),
         store: StoreSize {
             count: view.len(),
             bytes: view.bytes(),

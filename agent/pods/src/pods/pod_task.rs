@@ -90,8 +90,8 @@ pub struct PodTask {
     follows_all_images: bool,
     /// This pass found that the pod may not start yet.
     is_held: bool,
-    /// The key of the pod that this pass found to be still using the volumes.
-    predecessor_key: Option<String>,
+    /// The key of the update, or of the earlier writer, that this pass found the pod to wait for.
+    awaited_key: Option<String>,
     /// Part of this pass failed, so it is repeated even if nothing changes.
     needs_retry: bool,
     shared: Arc<Shared>,
@@ -166,7 +166,7 @@ impl PodTask {
             changes: host.cluster.store.subscribe(),
             follows_all_images: false,
             is_held: false,
-            predecessor_key: None,
+            awaited_key: None,
             needs_retry: false,
             host,
             uid,
@@ -358,11 +358,12 @@ impl PodTask {
 
         let step = plan::next(pod, facts);
         let is_first_start = matches!(step, Step::Sandbox | Step::Start { .. }) && !has_started;
-        let has_predecessor = self.await_predecessor(pod.filter(|_| is_first_start));
+        let starting_pod = if is_first_start { pod } else { None };
+        let must_wait = self.await_turn(starting_pod);
 
         match step {
             Step::Sandbox | Step::Start { .. }
-                if has_predecessor || pod.is_some_and(|pod| !self.may_start(pod)) =>
+                if must_wait || pod.is_some_and(|pod| !self.may_start(pod)) =>
             {
                 self.is_held = true;
                 Step::Wait { until: None }

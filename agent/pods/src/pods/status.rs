@@ -39,6 +39,8 @@ pub enum Reason {
     ErrImageNeverPull,
     ErrImagePull,
     ImagePullBackOff,
+    UpdateBlocked,
+    WaitingForUpdate,
     WaitingForWriter,
     WriterUnreachable,
 }

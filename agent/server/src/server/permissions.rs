@@ -25,6 +25,11 @@ pub fn remote_build(namespace: &str) -> Attributes<'_> {
     Attributes::resource("create", SKEIN_GROUP, "builds").named(namespace, "")
 }
 
+/// What the state of the backups requires, including their errors.
+pub fn backup_status() -> Attributes<'static> {
+    Attributes::resource("list", SKEIN_GROUP, "backups")
+}
+
 /// What each group of a new credential requires. The groups are in the request's body, so its handler checks this.
 pub fn credential_group(group: &str) -> Attributes<'_> {
     Attributes::resource("impersonate", "", "groups").named("", group)
@@ -42,6 +47,15 @@ pub fn unrestricted_action(method: &Method, route: Option<&Route>) -> Option<Att
 fn with_workload_lists<'a>(permissions: &[Attributes<'a>], namespace: &'a str) -> Vec<Attributes<'a>> {
     let lists = USER_KINDS.map(|kind| Attributes::kind("list", kind).named(namespace, ""));
     [permissions, &lists].concat()
+}
+
+/// These verbs on the workloads and Services of a namespace.
+fn on_stacks<'a>(verbs: &[&'a str], namespace: &'a str) -> Vec<Attributes<'a>> {
+    let kinds = control::stack_updates::revision::KINDS;
+    verbs
+        .iter()
+        .flat_map(|verb| kinds.map(|kind| Attributes::kind(verb, kind).named(namespace, "")))
+        .collect()
 }
 
 /// What a request asks for.
@@ -254,6 +268,17 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         Endpoint::CancelReboot => skein("delete", "cluster/reboots"),
         Endpoint::SetRebootWindow => skein("update", "cluster/reboots"),
 
+        Endpoint::GetStackUpdate(namespace, _) => return on_stacks(&["list"], namespace),
+        // It uses the namespace's pull secrets.
+        Endpoint::CheckStackImages(namespace, _) => return on_stacks(&["patch"], namespace),
+        // The leader writes the objects, and may restore volumes.
+        Endpoint::StartStackUpdate(namespace, _)
+        | Endpoint::CancelStackUpdate(namespace, _)
+        | Endpoint::SetUpdatePolicy(namespace, _) => {
+            let restore = vec![skein("create", "backups/restore")];
+            return [restore, on_stacks(&["create", "patch", "delete"], namespace)].concat();
+        }
+
         // The handlers of these read further objects only if the caller may.
         Endpoint::AllProblems => core("list", "pods", "", ""),
         Endpoint::Problems(namespace) => core("list", "pods", namespace, ""),
@@ -298,7 +323,7 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         Endpoint::DownloadSnapshot => skein("create", "cluster/backups"),
         Endpoint::GetSnapshotSchedule => skein("get", "cluster/backupschedule"),
         Endpoint::SetSnapshotSchedule => skein("update", "cluster/backupschedule"),
-        Endpoint::BackupStatus | Endpoint::ListBackups => skein("list", "backups"),
+        Endpoint::BackupStatus | Endpoint::ListBackups => backup_status(),
         // Whoever chooses the repository gets all data and keys.
         Endpoint::ConfigureBackups | Endpoint::DisableBackups => Attributes::everything(),
         Endpoint::CreateBackup | Endpoint::BackUpVolumes | Endpoint::CheckBackups => {

@@ -28,6 +28,7 @@ mod reboots;
 mod remote_build;
 mod replicated;
 mod rotation;
+mod stack_updates;
 mod status;
 pub(crate) mod users;
 
@@ -41,6 +42,7 @@ use agent_objects::objects::no_leader;
 use agent_operations::doctor;
 use agent_operations::monitor::{failover, history};
 use agent_operations::problems::Audience;
+use agent_operations::stack_updates::StackId;
 use api::errors::ApiError;
 use api::skein_v1::{Endpoint, EvictionResumed, JoinToken, RegistryInfo};
 use http_body_util::BodyExt;
@@ -187,6 +189,15 @@ async fn dispatch(
         Endpoint::CancelReboot => reboots::cancel(cluster, caller).await,
         Endpoint::GetRebootWindow => reboots::window(cluster).await,
         Endpoint::SetRebootWindow => reboots::set_window(cluster, caller, request).await,
+
+        Endpoint::GetStackUpdate(namespace, name)
+        | Endpoint::StartStackUpdate(namespace, name)
+        | Endpoint::CancelStackUpdate(namespace, name)
+        | Endpoint::SetUpdatePolicy(namespace, name)
+        | Endpoint::CheckStackImages(namespace, name) => {
+            let stack = StackId { namespace, name };
+            Box::pin(stack_updates::handle(&server.updater, caller, endpoint, stack, request)).await
+        }
 
         Endpoint::AllProblems => diagnosis::problems(server, caller, None).await,
         Endpoint::Problems(namespace) => diagnosis::problems(server, caller, Some(namespace)).await,

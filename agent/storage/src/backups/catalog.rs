@@ -8,7 +8,9 @@ pub mod last_copies;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::skein_v1::{BackupContents, BackupResult, BackupRetention, BackupSummary, BackupVolume};
+use api::skein_v1::{
+    BackupContents, BackupPurpose, BackupResult, BackupRetention, BackupSummary, BackupVolume,
+};
 use api::typed::PersistentVolumeClaim;
 use images::Digest;
 use jiff::Timestamp;
@@ -56,9 +58,15 @@ impl Snapshot {
     fn scope(&self) -> Option<Scope> {
         match self.tag("kind") {
             MANIFEST_KIND => Some(Scope::Cluster),
+            VOLUME_MANIFEST_KIND if self.purpose().is_some() => Some(Scope::Update),
             VOLUME_MANIFEST_KIND => Some(Scope::Volumes),
             _ => None,
         }
+    }
+
+    /// A backup that has one may hold data that was discarded, so it is restored only by its ID.
+    pub fn purpose(&self) -> Option<BackupPurpose> {
+        BackupPurpose::parse(self.tag("purpose"))
     }
 
     /// The cluster and the backup that wrote it.
@@ -75,6 +83,7 @@ impl Snapshot {
             result: if is_partial { BackupResult::Partial } else { BackupResult::Complete },
             bytes: self.tag("bytes").parse().unwrap_or(0),
             volumes: self.tag_values("volume").map(String::from).collect(),
+            purpose: self.purpose(),
         }
     }
 }
@@ -153,6 +162,7 @@ impl Manifest {
             tags.extend(saved.map(|volume| format!("volume={}", volume.claim)));
         }
 
+        tags.extend(self.contents.purpose.map(|purpose| format!("purpose={}", purpose.as_str())));
         tags.extend([format!("result={}", self.result().as_str()), format!("bytes={bytes}")]);
         tags.extend(used_snapshots.map(|snapshot| format!("uses={}", short_id(snapshot))));
         tags
@@ -203,7 +213,7 @@ pub fn predecessors<'a>(snapshots: &'a [Snapshot], contents: &BackupContents) ->
             found.push(backup);
             break;
         }
-        if backup.tag_values("volume").any(is_missing) {
+        if backup.purpose().is_none() && backup.tag_values("volume").any(is_missing) {
             found.push(backup);
         }
     }
@@ -220,6 +230,7 @@ pub fn claims_saved_after(snapshots: &[Snapshot], backup: &Snapshot) -> BTreeMap
     backups(snapshots)
         .into_iter()
         .filter(is_later)
+        .filter(|later| later.purpose().is_none())
         .flat_map(|later| later.tag_values("volume").map(move |claim| (claim.into(), later.summary().id)))
         .collect()
 }
@@ -258,6 +269,7 @@ pub fn newest_with_claim<'a>(
 
     backups(snapshots).into_iter().rfind(|backup| {
         clusters.iter().any(|cluster| cluster == backup.tag("cluster"))
+            && backup.purpose().is_none()
             && backup.tag_values("uses").any(|used| copies.contains(used))
     })
 }

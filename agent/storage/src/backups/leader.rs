@@ -10,14 +10,16 @@ use agent_cluster::clock;
 use agent_cluster::store::{self, TransactionBuilder};
 use agent_cores::timing;
 use api::skein_v1::{BackupResult, CheckResult, RepositoryCheck};
+use control::stack_updates::RUN_KEY;
 use raft_store::{Epoch, View};
 use serde_json::json;
 use tracing::{Instrument, debug, debug_span, info, warn};
 
 use super::checks::{CHECKS_KEY, Checks, PendingCheck};
+use super::for_updates::{self, UPDATE_REQUEST_KEY, UpdateRequest};
 use super::requests::{VOLUME_REQUEST_KEY, VolumeRequest};
 use super::restic::check::Verdict;
-use super::runs::{self, Outcome};
+use super::runs::{self, Contents, Outcome};
 use super::settings::{HISTORY_KEY, History, REQUEST_KEY, SETTINGS, Scope, Settings};
 use super::{BackupError, Backups, new_backup_id};
 
@@ -27,18 +29,27 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const CHECK_GRACE: Duration = Duration::from_mins(1);
 /// A check fails once it has given way this many times.
 const MAX_INTERRUPTIONS: u32 = 3;
-const KEYS: [&str; 5] = [SETTINGS, HISTORY_KEY, REQUEST_KEY, VOLUME_REQUEST_KEY, CHECKS_KEY];
+const KEYS: [&str; 6] =
+    [SETTINGS, HISTORY_KEY, REQUEST_KEY, VOLUME_REQUEST_KEY, UPDATE_REQUEST_KEY, CHECKS_KEY];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Task {
     FullBackup,
     VolumeBackup,
+    UpdateBackup,
     Check,
 }
 
 /// The tasks that are requested or due, in order.
 fn waiting_tasks(view: &View, now: i64) -> Vec<Task> {
     let Ok(settings) = Settings::from_view(view) else { return Vec::new() };
+    if UpdateRequest::from_view(view).is_some() {
+        return vec![Task::UpdateBackup];
+    }
+    if for_updates::postpones_others(view, now) {
+        return Vec::new();
+    }
+
     let checks = Checks::from_view(view);
     let mut tasks = Vec::new();
 
@@ -62,8 +73,9 @@ fn next_task(waiting: &[Task], previous: Task) -> Option<Task> {
 
 /// Runs while this node leads.
 pub async fn lead(backups: &Backups, epoch: Epoch) {
-    let mut changes =
-        KEYS.into_iter().fold(backups.cluster.store.subscribe(), |changes, key| changes.key(key));
+    let mut changes = KEYS
+        .into_iter()
+        .fold(backups.cluster.store.subscribe().key(RUN_KEY), |changes, key| changes.key(key));
     let mut leader = Leader { backups, epoch, interruptions: 0 };
     let mut previous = Task::Check;
 
@@ -93,8 +105,20 @@ pub async fn lead(backups: &Backups, epoch: Epoch) {
 
         previous = task;
         match task {
-            Task::FullBackup => leader.back_up(None, view).await,
-            Task::VolumeBackup => leader.back_up(VolumeRequest::from_view(&view), view).await,
+            Task::FullBackup => {
+                let id = store::get_json(&view, REQUEST_KEY).unwrap_or_else(new_backup_id);
+                leader.back_up(id, Contents::Cluster, view).await;
+            }
+            Task::VolumeBackup => {
+                let Some(VolumeRequest { id, claims }) = VolumeRequest::from_view(&view) else { continue };
+                leader.back_up(id, Contents::Claims(claims, None), view).await;
+            }
+            Task::UpdateBackup => {
+                let Some(UpdateRequest { id, claims, purpose }) = UpdateRequest::from_view(&view) else {
+                    continue;
+                };
+                leader.back_up(id, Contents::Claims(claims, Some(purpose)), view).await;
+            }
             Task::Check => leader.check(view).await,
         }
     }
@@ -131,16 +155,14 @@ impl Leader<'_> {
         false
     }
 
-    /// Backs up the requested volumes, or else the whole cluster.
-    async fn back_up(&self, volumes: Option<VolumeRequest>, view: View) {
+    async fn back_up(&self, id: String, contents: Contents, view: View) {
         let started = clock::agreed();
-        let id = match &volumes {
-            Some(request) => request.id.clone(),
-            None => store::get_json(&view, REQUEST_KEY).unwrap_or_else(new_backup_id),
+        let (running_scope, request_key) = match contents {
+            Contents::Cluster => (Scope::Cluster, REQUEST_KEY),
+            Contents::Claims(_, None) => (Scope::Volumes, VOLUME_REQUEST_KEY),
+            Contents::Claims(_, Some(_)) => (Scope::Update, UPDATE_REQUEST_KEY),
         };
 
-        let running_scope = if volumes.is_some() { Scope::Volumes } else { Scope::Cluster };
-        let request_key = if volumes.is_some() { VOLUME_REQUEST_KEY } else { REQUEST_KEY };
         let history =
             History { running: Some((id.clone(), started)), running_scope, ..History::from_view(&view) };
         if !self.write(&view, put_history(&history).delete(request_key)).await {
@@ -150,9 +172,8 @@ impl Leader<'_> {
 
         let mut changes = self.backups.cluster.store.subscribe().key(HISTORY_KEY);
         let is_over = |view: &View| History::from_view(view).running.is_none_or(|(running, _)| running != id);
-        let claims = volumes.as_ref().map(|request| &request.claims);
         let backup =
-            runs::run_backup(self.backups, &id, started, claims).instrument(debug_span!("backup", %id));
+            runs::run_backup(self.backups, &id, started, &contents).instrument(debug_span!("backup", %id));
         tokio::select! {
             outcome = backup => self.record_backup(outcome).await,
             _ = changes.wait_for(is_over) => {}
@@ -246,7 +267,10 @@ impl Leader<'_> {
         tokio::time::sleep(CHECK_GRACE).await;
 
         let store = &self.backups.cluster.store;
-        while waiting_tasks(&store.view(), clock::agreed().as_second()) == [Task::Check] {
+        while waiting_tasks(&store.view(), clock::agreed().as_second())
+            .iter()
+            .all(|task| *task == Task::Check)
+        {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
 

@@ -18,6 +18,7 @@ use super::{BackupError, Backups, new_backup_id, select};
 
 /// The key of a [`VolumeRequest`].
 pub const VOLUME_REQUEST_KEY: &str = "c/backup/volume-request";
+pub(super) const NO_DATA: &str = "no pod has used it yet, so it has no data";
 
 #[derive(Serialize, Deserialize)]
 pub struct VolumeRequest {
@@ -62,7 +63,7 @@ pub fn narrow(
 }
 
 /// The name of a claim's PersistentVolume, or why a backup does not read it.
-fn selected_volume(selection: &Selection, view: &View, label: &str) -> Result<String, String> {
+pub(super) fn selected_volume(selection: &Selection, view: &View, label: &str) -> Result<String, String> {
     let (namespace, name) = label.split_once('/').unwrap_or_default();
     let Some(claim) = store::get(view, PersistentVolumeClaim::KIND, namespace, name) else {
         return Err("it does not exist. List the volumes with 'skein get pvc -A'".into());
@@ -76,7 +77,7 @@ fn selected_volume(selection: &Selection, view: &View, label: &str) -> Result<St
         None => {
             let reason =
                 selection.left_out.iter().find_map(|line| line.strip_prefix(label)?.strip_prefix(": "));
-            Err(reason.unwrap_or("no pod has used it yet, so it has no data").into())
+            Err(reason.unwrap_or(NO_DATA).into())
         }
     }
 }
@@ -132,7 +133,7 @@ impl Backups {
     }
 
     /// `change` returns the request's ID and the key's new value.
-    async fn enqueue(
+    pub(super) async fn enqueue(
         &self,
         key: &str,
         change: impl Fn(&View, &Settings) -> Result<(String, Value), BackupError>,

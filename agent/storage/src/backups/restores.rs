@@ -18,10 +18,10 @@ use api::replication::{self, Record};
 use api::skein_v1::{BackupVolume, Consistency, MoveRequest, RestoringVolume};
 use api::skein_v1::{VolumeCopy, VolumeMove, VolumeRestore, VolumeRestoring};
 use api::typed::{Node, PersistentVolume, PersistentVolumeClaim, StorageClass};
-use control::LOCAL_PATH;
 use control::directory::{self, DIRECTORY_FINALIZER, VOLUMES_DIR_ANNOTATION};
 use control::health::{Health, nodes_with_health};
 use control::moves::interim::{self, Interim};
+use control::{LOCAL_PATH, stack_updates};
 use raft_store::View;
 use serde_json::{Value, json};
 use tracing::{Instrument, debug, debug_span};
@@ -30,7 +30,7 @@ use super::catalog::{self, Manifest, Snapshot};
 use super::restic::Restic;
 use super::volume_jobs::Publish;
 use super::{BackupError, Backups, file_error, pending, selection};
-use crate::volume_moves::{Fill, FillRequest, Mover};
+use crate::volume_moves::{Fill, FillRequest, Mover, Precondition};
 
 /// A volume in a backup, with its PersistentVolume and claim as they were.
 struct Source {
@@ -72,6 +72,22 @@ impl Source {
     }
 }
 
+/// An update would admit its revision on other data than it has backed up, or overwrite what is restored.
+fn check_no_update(view: &View, namespace: &str, claims: &[String]) -> Result<(), String> {
+    let Some(update) = stack_updates::running(view).filter(|update| update.namespace == namespace) else {
+        return Ok(());
+    };
+
+    match claims.iter().find(|claim| update.claims.contains(*claim)) {
+        Some(claim) => Err(format!(
+            "volume {claim} cannot be restored during the {} of its stack: wait with 'skein stack update {} --wait', or end that with --cancel or --abandon",
+            update.noun(),
+            update.stack
+        )),
+        None => Ok(()),
+    }
+}
+
 /// The data of moves that have an origin, which maps each claim to its snapshot.
 pub fn fill(backups: Arc<Backups>) -> Fill {
     Arc::new(move |filling| {
@@ -99,6 +115,19 @@ impl Backups {
         &self,
         mover: &Mover,
         request: VolumeRestore,
+    ) -> Result<VolumeRestoring, BackupError> {
+        let namespace = request.namespace.clone();
+        let claims = request.claims.clone();
+
+        self.restore_if(mover, request, move |view| check_no_update(view, &namespace, &claims)).await
+    }
+
+    /// Replaces data only in a state of the cluster that passes `check`.
+    pub async fn restore_if(
+        &self,
+        mover: &Mover,
+        request: VolumeRestore,
+        check: impl Precondition,
     ) -> Result<VolumeRestoring, BackupError> {
         let VolumeRestore { namespace, claims, from, backup, node, dry_run } = request;
         if claims.is_empty() || (from.is_some() && claims.len() > 1) {
@@ -153,7 +182,7 @@ impl Backups {
         if !origin.is_empty() {
             let claims = origin.keys().cloned().collect();
             let request = MoveRequest { namespace, claims, node, dry_run, ..MoveRequest::default() };
-            let record = mover.start(request, Some(json!(origin))).await?;
+            let record = mover.start_if(request, Some(json!(origin)), check).await?;
 
             result.warnings.extend(replacement_warnings(&view, &record));
             result.replacement = Some(record);
@@ -279,7 +308,8 @@ pub(super) async fn consistency_warning(
     }
 
     let cluster = catalog::find(snapshots, backup).map_or("", |backup| backup.tag("cluster"));
-    let own_backups = catalog::newest_first(snapshots, (cluster, ""));
+    let mut own_backups = catalog::newest_first(snapshots, (cluster, ""));
+    own_backups.retain(|other| other.purpose().is_none() || other.tag("backup") == backup);
 
     let mut alternative = "restore another backup".to_string();
     for earlier in own_backups.into_iter().skip_while(|other| other.tag("backup") != backup).skip(1) {

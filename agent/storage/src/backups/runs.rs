@@ -8,7 +8,7 @@ use agent_cluster::store;
 use agent_disks::images::digests;
 use agent_members::recovery::backup;
 use agent_objects::objects::holds;
-use api::skein_v1::{BackupContents, BackupResult, BackupRun, Consistency, VolumeCopy};
+use api::skein_v1::{BackupContents, BackupPurpose, BackupResult, BackupRun, Consistency, VolumeCopy};
 use api::typed::{Image, PersistentVolumeClaim};
 use futures_util::future::join_all;
 use images::Digest;
@@ -73,13 +73,14 @@ impl Outcome {
     }
 }
 
-/// Backs up these claims, or else the whole cluster.
-pub async fn run_backup(
-    backups: &Backups,
-    id: &str,
-    started: Timestamp,
-    claims: Option<&BTreeSet<String>>,
-) -> Outcome {
+/// What a backup is to save.
+pub enum Contents {
+    Cluster,
+    /// With a purpose, they are saved for the update of a stack.
+    Claims(BTreeSet<String>, Option<BackupPurpose>),
+}
+
+pub async fn run_backup(backups: &Backups, id: &str, started: Timestamp, contents: &Contents) -> Outcome {
     let opened = async {
         backups.check_not_exposed().await?;
         let restic = backups.open_repository(&backups.linearizable_view().await?).await?;
@@ -89,13 +90,20 @@ pub async fn run_backup(
         Ok(restic) => restic,
         Err(error) => return Outcome::new(id.into(), started, Err(error.to_string())),
     };
-    let save_result = match claims {
-        Some(claims) => save_claims(backups, &restic, id, claims).await,
-        None => save(backups, &restic, id).await,
+    let save_result = match contents {
+        Contents::Claims(claims, purpose) => save_claims(backups, &restic, id, claims, *purpose).await,
+        Contents::Cluster => save(backups, &restic, id).await,
     };
 
-    // Also after a failure, whose leftovers may be what fills the repository.
-    let retention_result = apply_retention(backups, &restic, id, save_result.as_ref().ok()).await;
+    // Also after a failure, whose leftovers may be what fills the repository. But a stopped stack does not wait for it.
+    let is_urgent =
+        matches!(contents, Contents::Claims(_, Some(purpose)) if *purpose != BackupPurpose::Preliminary);
+    let retention_result = if is_urgent && save_result.is_ok() {
+        Ok(())
+    } else {
+        apply_retention(backups, &restic, id, save_result.as_ref().ok()).await
+    };
+
     let mut outcome = Outcome::new(id.into(), started, save_result.map_err(|error| error.to_string()));
     if let Err(error) = retention_result {
         outcome.run.warnings.push(format!("old backups were not removed: {error}"));
@@ -109,17 +117,26 @@ async fn save_claims(
     restic: &Restic,
     id: &str,
     claims: &BTreeSet<String>,
+    purpose: Option<BackupPurpose>,
 ) -> Result<Manifest, BackupError> {
     let view = backups.linearizable_view().await?;
     let revision = view.revision().0;
-    let selection = requests::narrow(super::select(&view).await?, &view, claims)?;
+    let mut selection = requests::narrow(super::select(&view).await?, &view, claims)?;
     drop(view);
+
+    // An update stops the pods instead of pausing them or running their hooks, and tolerates no change.
+    if purpose.is_some() {
+        for group in selection.groups.values_mut().flatten() {
+            *group = Group { volumes: std::mem::take(&mut group.volumes), ..Group::default() };
+        }
+    }
 
     let mut contents = BackupContents {
         id: id.into(),
         cluster: backups.cluster.identity.cluster.clone(),
         time: clock::agreed(),
         volumes_only: true,
+        purpose,
         volumes: selection.volumes,
         warnings: selection.warnings,
         ..Default::default()
@@ -366,13 +383,15 @@ async fn apply_retention(
     let may_prune = History::from_view(&view).may_prune(clock::agreed().as_second())
         && !backups.has_abandoned.load(Ordering::Relaxed);
     let search = Search::new(saved_claim_uids(&view, &snapshots));
+    let mut protected = control::stack_updates::backups_in_use(&view);
     drop(view);
 
     // A node that was lost during this backup has left its lock.
     restic.unlock().await?;
 
-    let own_backups = catalog::newest_first(&snapshots, (cluster, current));
-    let protected = find_last_copies(restic, search, &own_backups, saved).await;
+    let mut own_backups = catalog::newest_first(&snapshots, (cluster, current));
+    own_backups.retain(|backup| backup.purpose().is_none());
+    protected.extend(find_last_copies(restic, search, &own_backups, saved).await);
     super::forget_snapshots(
         restic,
         &catalog::retention(&snapshots, (cluster, current), keep, &protected, &in_use),

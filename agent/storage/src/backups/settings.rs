@@ -80,6 +80,8 @@ pub enum Scope {
     Cluster,
     /// Selected volumes, and nothing else.
     Volumes,
+    /// The volumes of a stack that is being updated.
+    Update,
 }
 
 /// The running and the last backup.
@@ -89,6 +91,8 @@ pub struct History {
     pub running: Option<(String, Timestamp)>,
     pub running_scope: Scope,
     pub last_volume_backup: Option<BackupRun>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_update_backup: Option<BackupRun>,
     /// The PersistentVolumes whose latest copy is [`Consistency::Changed`].
     pub changed: BTreeSet<String>,
     /// The last backup of the whole cluster.
@@ -264,6 +268,9 @@ impl History {
 
     /// Updates `changed` from a backup that was saved.
     pub fn note_consistency(&mut self, contents: &BackupContents) {
+        if contents.purpose.is_some() {
+            return;
+        }
         if !contents.volumes_only {
             self.changed.retain(|name| contents.volumes.iter().any(|volume| volume.name == *name));
         }
@@ -285,8 +292,10 @@ impl History {
     pub fn after_run(&self, run: BackupRun, has_abandoned: bool) -> History {
         let abandoned = has_abandoned.then_some(run.ended).or(self.abandoned);
         let idle = History { running: None, running_scope: Scope::default(), abandoned, ..self.clone() };
-        if self.running_scope == Scope::Volumes {
-            return History { last_volume_backup: Some(run), ..idle };
+        match self.running_scope {
+            Scope::Volumes => return History { last_volume_backup: Some(run), ..idle },
+            Scope::Update => return History { last_update_backup: Some(run), ..idle },
+            Scope::Cluster => {}
         }
 
         let success = (run.result != BackupResult::Failed).then_some(run.started);

@@ -20,6 +20,7 @@ import { ageColumn, byUid, NAME, statusColumn, Table } from "../ui/Table";
 import { CommandOutput, DeployPage } from "./Deploy";
 import { MergedLogs } from "./MergedLogs";
 import { SelectedPods } from "./Pods";
+import { StackImages } from "./StackImages";
 import { Claims } from "./Volumes";
 import { useWorkloadUsage, workloadColumns, workloadHealth } from "./Workloads";
 
@@ -236,7 +237,11 @@ function StackDetail({ namespace, name, tab }: Route) {
         <Tabs
           address={stackHref(namespace, name)}
           current={tab}
-          tabs={{ Overview: <Services {...{ members, workloads }} />, Logs: <StackLogs {...{ name, members }} /> }}
+          tabs={{
+            Overview: <Services {...{ members, workloads }} />,
+            Logs: <StackLogs {...{ name, members }} />,
+            Images: <StackImages {...{ namespace, name }} />,
+          }}
         />
       )}
     </Page>

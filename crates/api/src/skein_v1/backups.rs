@@ -288,6 +288,38 @@ pub struct BackupSummary {
     /// The claims in a backup of selected volumes. Empty for a backup of the whole cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub purpose: Option<BackupPurpose>,
+}
+
+/// Why the update of a stack has made a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum BackupPurpose {
+    /// It is read while the pods run, and only makes the next one quick.
+    Preliminary,
+    BeforeUpdate,
+    FailedUpdate,
+    BeforeUndo,
+}
+
+impl BackupPurpose {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            BackupPurpose::Preliminary => "preliminary",
+            BackupPurpose::BeforeUpdate => "before-update",
+            BackupPurpose::FailedUpdate => "failed-update",
+            BackupPurpose::BeforeUndo => "before-undo",
+        }
+    }
+
+    pub fn parse(text: &str) -> Option<BackupPurpose> {
+        use BackupPurpose::{BeforeUndo, BeforeUpdate, FailedUpdate, Preliminary};
+
+        [Preliminary, BeforeUpdate, FailedUpdate, BeforeUndo]
+            .into_iter()
+            .find(|purpose| purpose.as_str() == text)
+    }
 }
 
 /// Response of `GET backup-sets/ID`.
@@ -301,6 +333,8 @@ pub struct BackupContents {
     /// It holds selected volumes, and neither the cluster state nor images.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub volumes_only: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub purpose: Option<BackupPurpose>,
     pub images: Vec<String>,
     pub missing_images: Vec<String>,
     pub volumes: Vec<BackupVolume>,

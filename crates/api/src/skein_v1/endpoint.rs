@@ -127,6 +127,15 @@ endpoints! {
     GetRebootWindow = GET ["reboot-window"];
     SetRebootWindow = PUT ["reboot-window"];
 
+    // Protected updates of stacks.
+    GetStackUpdate(namespace, stack) = GET ["stack-updates", namespace, stack];
+    StartStackUpdate(namespace, stack) = POST ["stack-updates", namespace, stack];
+    /// With `abandon` in the query, it ends at once.
+    CancelStackUpdate(namespace, stack) = DELETE ["stack-updates", namespace, stack];
+    SetUpdatePolicy(namespace, stack) = PUT ["stack-updates", namespace, stack, "policy"];
+    /// Asks the registries about the stack's tags.
+    CheckStackImages(namespace, stack) = POST ["stack-checks", namespace, stack];
+
     // Diagnosis.
     AllProblems = GET ["problems"];
     Problems(namespace) = GET ["problems", namespace];

@@ -6,7 +6,7 @@ mod quorum;
 
 use serde::{Deserialize, Serialize};
 
-pub use quorum::{BrokenLinks, QuorumCheck};
+pub use quorum::{Absence, Absences, BrokenLinks, QuorumCheck};
 
 /// Response of `GET nodes/NAME/obstacles?operation=OPERATION`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,6 +90,7 @@ pub enum ObstacleKind {
     Upgrade,
     Backup,
     VolumeMove,
+    StackUpdate,
 
     /// One that a later release has added.
     #[serde(other)]
@@ -131,12 +132,13 @@ impl ObstacleKind {
             ObstacleKind::Reboot => {
                 Some("follow it with 'skein node reboot --wait', or stop it with --cancel")
             }
+            ObstacleKind::StackUpdate => Some("follow it with 'skein stack update --wait STACK'"),
             _ => None,
         }
     }
 }
 
-/// A way in which a node goes away.
+/// A way in which a node goes away, or that must not coincide with one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     Reboot,
@@ -156,6 +158,8 @@ pub enum Operation {
     Drill,
     /// Its death, as the failover check predicts it.
     Failure,
+    /// It concerns no single node.
+    StackUpdate,
 }
 
 /// A flag of the operation may relax it.
@@ -170,7 +174,7 @@ pub enum Reaction {
 }
 
 impl Operation {
-    pub const ALL: [Operation; 10] = [
+    pub const ALL: [Operation; 11] = [
         Operation::Reboot,
         Operation::Drain,
         Operation::Evacuation,
@@ -181,6 +185,7 @@ impl Operation {
         Operation::Upgrade,
         Operation::Drill,
         Operation::Failure,
+        Operation::StackUpdate,
     ];
 
     pub fn as_str(self) -> &'static str {
@@ -195,6 +200,7 @@ impl Operation {
             Operation::Upgrade => "upgrade",
             Operation::Drill => "drill",
             Operation::Failure => "failure",
+            Operation::StackUpdate => "stack-update",
         }
     }
 
@@ -216,8 +222,8 @@ impl Operation {
         use ObstacleKind::{
             Backup, BackupDirectory, Budget, Drill, LastImage, LastReplica, Links, LocalVolume,
             NoRoomForCopy, NoSuccessor, OnlyGoodCopy, OnlyVoter, PackageManager, Quorum, Reboot,
-            ReplicatedCopy, ThirdVoter, UnconfirmedImage, UnhealthyNode, UnhealthyVolume, Unknown, Upgrade,
-            VolumeMove,
+            ReplicatedCopy, StackUpdate, ThirdVoter, UnconfirmedImage, UnhealthyNode, UnhealthyVolume,
+            Unknown, Upgrade, VolumeMove,
         };
         use Reaction::{Clear, Ignore, Refuse, Wait, Warn};
 
@@ -226,12 +232,12 @@ impl Operation {
 
             (Operation::Reboot, OnlyVoter | Quorum | Links | UnhealthyNode) => Refuse,
             (Operation::Reboot, UnhealthyVolume | LastReplica | Budget | PackageManager) => Wait,
-            (Operation::Reboot, Drill | Upgrade | Backup | VolumeMove) => Wait,
+            (Operation::Reboot, Drill | Upgrade | Backup | VolumeMove | StackUpdate) => Wait,
 
             (Operation::Drain, UnhealthyVolume) => Wait,
             (Operation::Drain, Budget) => Clear,
             (Operation::Drain, OnlyVoter | Quorum | Links | LastReplica | BackupDirectory) => Warn,
-            (Operation::Drain, PackageManager | Drill | Reboot | Upgrade) => Warn,
+            (Operation::Drain, PackageManager | Drill | Reboot | Upgrade | StackUpdate) => Warn,
 
             (Operation::Evacuation, NoRoomForCopy) => Refuse,
             (Operation::Evacuation, LocalVolume | OnlyGoodCopy | ReplicatedCopy) => Clear,
@@ -242,7 +248,7 @@ impl Operation {
             (Operation::Removal, _) if kind.concerns_data() => Warn,
 
             (Operation::Retirement, Quorum | Links | NoSuccessor | NoRoomForCopy | BackupDirectory) => Refuse,
-            (Operation::Retirement, Drill | Reboot | Upgrade | Backup) => Wait,
+            (Operation::Retirement, Drill | Reboot | Upgrade | Backup | StackUpdate) => Wait,
             (Operation::Retirement, ThirdVoter | LastReplica) => Warn,
             (Operation::Retirement, _) if kind.concerns_data() => Clear,
 
@@ -255,16 +261,18 @@ impl Operation {
 
             // The only voter cannot be upgraded in any other way.
             (Operation::Upgrade, Reboot) => Refuse,
-            (Operation::Upgrade, Quorum | Links | UnhealthyVolume | Drill) => Wait,
+            (Operation::Upgrade, Quorum | Links | UnhealthyVolume | Drill | StackUpdate) => Wait,
             (Operation::Upgrade, Backup) => Warn,
 
-            (Operation::Drill, OnlyVoter | Quorum | Links) => Refuse,
+            (Operation::Drill, OnlyVoter | Quorum | Links | StackUpdate) => Refuse,
             (Operation::Drill, UnhealthyVolume | LastReplica | Reboot | Upgrade | Backup | VolumeMove) => {
                 Warn
             }
 
             (Operation::Failure, OnlyVoter | Quorum | Links | BackupDirectory) => Warn,
             (Operation::Failure, LocalVolume | OnlyGoodCopy | LastImage | UnconfirmedImage) => Warn,
+
+            (Operation::StackUpdate, Drill | Reboot | Upgrade | VolumeMove | StackUpdate) => Refuse,
 
             _ => Ignore,
         }
@@ -286,13 +294,19 @@ mod tests {
     }
 
     #[test]
-    fn only_a_drain_and_a_prediction_proceed_without_enough_voters() {
+    fn no_operation_that_stops_a_voter_proceeds_without_enough_others() {
         let proceeding =
             Operation::ALL.into_iter().filter(|operation| !operation.is_stopped_by(ObstacleKind::Quorum));
 
         assert_eq!(
             proceeding.collect::<Vec<_>>(),
-            [Operation::Drain, Operation::Evacuation, Operation::Dissolution, Operation::Failure]
+            [
+                Operation::Drain,
+                Operation::Evacuation,
+                Operation::Dissolution,
+                Operation::Failure,
+                Operation::StackUpdate
+            ]
         );
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::Object;
-use api::skein_v1::obstacles::{BrokenLinks, QuorumCheck};
+use api::skein_v1::obstacles::{Absence, Absences, BrokenLinks, QuorumCheck};
 use raft_store::{NodeId, View};
 
 use super::Member;
@@ -14,21 +14,21 @@ pub struct Voters {
     /// While the voters change, both the new and the old ones need a majority.
     sets: Vec<BTreeSet<String>>,
     /// It may also have other nodes.
-    unavailable: BTreeSet<String>,
+    unavailable: Absences,
     /// The nodes that another operation may take down at any moment.
     pub(super) restarting: BTreeSet<String>,
     pub(super) broken_links: BrokenLinks,
 }
 
 impl Voters {
-    pub fn new(view: &View, members: &[Member], mut unavailable: BTreeSet<String>) -> Voters {
+    pub fn new(view: &View, members: &[Member], mut unavailable: Absences) -> Voters {
         let name_of =
             |id: &NodeId| members.iter().find(|member| member.id == *id).map(|member| member.name.clone());
 
         let mut sets = Vec::new();
         for ids in [&view.members().voters, &view.members().voters_outgoing] {
-            // A removed node keeps its vote until the leader has replaced it.
-            unavailable.extend(ids.iter().filter(|id| name_of(id).is_none()).map(NodeId::to_string));
+            let removed = ids.iter().filter(|id| name_of(id).is_none()).map(NodeId::to_string);
+            unavailable.extend(Absence::Removed.of_all(removed));
 
             if !ids.is_empty() {
                 sets.push(ids.iter().map(|id| name_of(id).unwrap_or_else(|| id.to_string())).collect());
@@ -39,24 +39,20 @@ impl Voters {
     }
 
     pub(super) fn is_unavailable(&self, node: &str) -> bool {
-        self.unavailable.contains(node)
+        self.unavailable.contains_key(node)
     }
 
     /// The quorum does without a node that `is_down` already, so a mere risk is no reason to keep that one.
     pub fn without(&self, node: &str, is_down: bool) -> QuorumCheck {
-        let check = |voters| {
-            if is_down {
-                QuorumCheck::without(node, voters, &self.unavailable, &BrokenLinks::new())
-            } else {
-                QuorumCheck::without(
-                    node,
-                    voters,
-                    &(&self.unavailable | &self.restarting),
-                    &self.broken_links,
-                )
-            }
-        };
+        let mut absences = Absences::new();
+        let mut broken_links = BrokenLinks::new();
+        if !is_down {
+            absences = Absence::Restarting.of_all(self.restarting.iter().cloned());
+            broken_links.clone_from(&self.broken_links);
+        }
+        absences.extend(self.unavailable.clone());
 
+        let check = |voters| QuorumCheck::without(node, voters, &absences, &broken_links);
         self.sets.iter().map(check).min_by_key(|check| (check.holds, !check.is_voter)).unwrap_or_default()
     }
 }
@@ -81,7 +77,7 @@ mod tests {
 
         Voters {
             sets: sets.iter().map(|letters| names(letters)).collect(),
-            unavailable: names(unavailable),
+            unavailable: Absence::Silent.of_all(unavailable.chars().map(String::from)),
             restarting: names(restarting),
             broken_links: BrokenLinks::new(),
         }

@@ -94,10 +94,12 @@ impl Subject<'_> {
             "CreateContainerConfigError" => {
                 configuration::cause(self.reader, self.pod, &self.title(), detail)
             }
-            "WaitingForWriter" => {
+            "WaitingForUpdate" | "WaitingForWriter" => {
                 let health = super::waiting_health(self.reader, self.pod);
                 Cause::new(health, reason, &format!("{} has not started: {detail}", self.title()))
             }
+            "UpdateBlocked" => Cause::failing(reason, &format!("{} has not started: {detail}", self.title()))
+                .remedy("Repair the fault that the status names, and the update continues. Or end it with 'skein stack update --abandon'"),
             "WriterUnreachable" => Cause::failing(reason, &format!("{} has not started: {detail}", self.title()))
                 .remedy("Bring that node back, or wait until the pod is fenced. If the node is powered off, run 'skein node confirm-dead' with its name"),
             "DeviceUnavailable" => {

@@ -66,6 +66,16 @@ fn each_part_of_the_cluster_has_an_entry() {
     assert_eq!(chain(&voters.causes[0]), "Cluster/quorum Node/host2");
 }
 
+#[test]
+fn witness_needs_two_other_nodes() {
+    let mut cluster = Cluster::site();
+    cluster.facts = || ClusterFacts { has_witness: true, worker_count: 2, ..ClusterFacts::default() };
+    assert_eq!(cluster.problems(), [""; 0]);
+
+    cluster.facts = || ClusterFacts { has_witness: true, worker_count: 1, ..ClusterFacts::default() };
+    assert_eq!(cluster.problems(), ["Cluster/quorum WitnessWithoutStandby"]);
+}
+
 /// A certificate for `*.test`.
 fn certificate(lifetime_days: i64, remaining_seconds: i64) -> Option<Arc<Certificate>> {
     let end = NOW + SignedDuration::from_secs(remaining_seconds);

@@ -31,7 +31,16 @@ pub fn plan(stack: &Stack, stored: &[Object], revisions: &[Object]) -> Plan {
     let is_declared = |revision: &&Object| {
         stack.services.iter().any(|service| revision.label(SERVICE) == Some(&service.name))
     };
-    let templates = revisions.iter().filter(is_declared).map(|revision| {
+    plan_for(stack, stored, revisions.iter().filter(is_declared))
+}
+
+/// The copies that a protected deploy needs. Its rollback also brings back the services that have left the file.
+pub fn copies_for_rollback(stack: &Stack, stored: &[Object], revisions: &[Object]) -> Vec<Object> {
+    plan_for(stack, stored, revisions.iter()).create
+}
+
+fn plan_for<'a>(stack: &Stack, stored: &[Object], revisions: impl Iterator<Item = &'a Object>) -> Plan {
+    let templates = revisions.map(|revision| {
         PodTemplateSpec::new(&revision.0.get("data").unwrap_or(&revision.0)["spec"]["template"])
     });
     let originals: BTreeMap<(&str, String), &str> =

@@ -143,6 +143,8 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
                 {
                     is_get
                 }
+                // An update needs the permission to restore backups.
+                _ if path.contains("/stack-updates/") => is_get && last == "x",
                 "usage" | "recent-usage" | "changes" => is_get,
                 "x" if path.starts_with("/skein/v1/volumes/") => is_get || method == "DELETE",
                 _ if path.starts_with("/skein/v1/volumes/") => is_get || is_post,

@@ -66,6 +66,7 @@ pub const LAYERS: &[(&str, &[&str])] = &[
             "monitor",
             "drills",
             "reboots",
+            "stack_updates",
         ],
     ),
     ("agent/server", &["docker", "server", "fuzzing"]),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::skein_v1::obstacles::{BrokenLinks, Operation};
+use api::skein_v1::obstacles::{Absence, BrokenLinks, Operation};
 use api::typed::Node;
 use control::health::Health;
 use control::obstacles::{Member, NodeObservations, Observations, Survey};
@@ -24,8 +24,10 @@ impl Agent {
             let is_stale =
                 objects::get(&view, Node::KIND, &name).is_some_and(|node| Health::of(&node) == Health::Stale);
 
-            if is_silent || is_stale {
-                observations.unavailable.insert(name.clone());
+            if is_silent {
+                observations.unavailable.insert(name.clone(), Absence::Silent);
+            } else if is_stale {
+                observations.unavailable.insert(name.clone(), Absence::CannotWrite);
             }
             observations.members.push(Member { name, id, may_vote: true });
         }

@@ -142,7 +142,7 @@ fn added_stack_digests<'a>(
     let view = write.view;
     let mut known: Vec<&str> = old.into_iter().flat_map(stacks::image_digests).collect();
     for image in old.into_iter().flat_map(image_pins::images) {
-        known.extend(image_pins::listed_digest(view, new, image));
+        known.extend(image_pins::listed_digest(view, write.new.namespace(), new, image));
         known.extend(pinned_digest(view, write.new.namespace(), new, image));
     }
 

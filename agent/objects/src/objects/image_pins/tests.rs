@@ -88,6 +88,25 @@ fn listed_digest_of_another_name_or_namespace_is_not_pinned() {
 }
 
 #[test]
+fn digest_of_an_update_is_pinned_only_for_its_stack() {
+    let mut bed = Bed::upgraded();
+    tag(&mut bed, "app:1", "1");
+    tag(&mut bed, "pulled:1", "2");
+
+    let state = json!({"keptImages": {"app:1": {"tag": digest("1"), "running": digest("2")}}});
+    let key = stack_updates::key(STATE_PREFIX, "default", "shop");
+    assert!(bed.commit(TransactionBuilder::new().put(&key, state.to_string()).build()));
+
+    for (stack, pin) in [("other", "-"), ("shop", "2")] {
+        let mut web = deployment(&["app:1"], &["2"]);
+        web.0["spec"]["template"]["metadata"]["labels"] = json!({stacks::STACK: stack});
+
+        deploy(&mut bed, None, &web);
+        assert_eq!(pins(&bed, &web), pin);
+    }
+}
+
+#[test]
 fn nothing_is_pinned_before_the_upgrade() {
     let mut bed = Bed::at_version(Version(7), &[]);
     tag(&mut bed, "app:1", "1");

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use api::skein_v1::obstacles::{BrokenLinks, Obstacle, ObstacleKind, QuorumCheck};
+use api::skein_v1::obstacles::{Absence, BrokenLinks, Obstacle, ObstacleKind, QuorumCheck};
 use control::obstacles::{Replicas, Tie, last_replicas};
 
 use super::*;
@@ -111,7 +111,7 @@ impl World {
         QuorumCheck::without(
             node,
             &self.machines.keys().cloned().collect(),
-            &self.down_nodes(),
+            &Absence::Silent.of_all(self.down_nodes()),
             &BrokenLinks::new(),
         )
     }

@@ -9,9 +9,9 @@ use agent_cores::pods::{fields, plan};
 use agent_network::network::FabricError;
 use api::typed::{Node, Pod};
 use api::{Object, duration, keys};
-use control::fencing;
 use control::fencing::writers::{self, Predecessor};
 use control::health::Health;
+use control::{fencing, stack_updates};
 use images::files;
 use jiff::SignedDuration;
 use raft_store::View;
@@ -67,25 +67,24 @@ impl PodTask {
             && !self.shared.replaced.blocks(pod)
     }
 
-    /// Returns whether a pod that is about to start must wait for an earlier writer, and shows that in its status.
-    pub(super) fn await_predecessor(&mut self, pod: Option<&Object>) -> bool {
-        if self.predecessor_key.take().is_some() {
+    /// Returns whether a pod that is about to start must wait for an update or an earlier writer, and shows that in
+    /// its status.
+    pub(super) fn await_turn(&mut self, pod: Option<&Object>) -> bool {
+        if self.awaited_key.take().is_some() {
             self.waiting.clear();
         }
 
-        let view = self.cluster.store.view();
         let Some(pod) = pod else { return false };
-        let Some(predecessor) = writers::predecessor(&view, pod) else { return false };
+        let Some((key, waiting)) = find_wait(&self.cluster.store.view(), pod) else { return false };
 
-        let waiting = explain_wait(&view, &predecessor);
         let spec = Pod::of(pod).spec();
         for container in spec.init_containers().chain(spec.containers()) {
             self.waiting.insert(container.name().into(), waiting.clone());
         }
 
-        // The other pod's node and workload may change too.
+        // An earlier writer's node and workload may change too.
         self.needs_retry = true;
-        self.predecessor_key = Some(keys::object(Pod::KIND, pod.namespace(), predecessor.pod.name()));
+        self.awaited_key = Some(key);
         true
     }
 
@@ -153,6 +152,28 @@ impl PodTask {
 
         Some(Rejection::HostPort { holder: format!("{}/{}", holder.namespace(), holder.name()) })
     }
+}
+
+/// What a pod waits for, and the key whose change may end that.
+fn find_wait(view: &View, pod: &Object) -> Option<(String, Waiting)> {
+    if let Some(update) = stack_updates::running(view).filter(|update| stack_updates::holds(update, pod)) {
+        // What delays the phase stays out, because a backup's error may quote the repository's address.
+        let message = format!(
+            "it waits for the {} of stack {}, which is {}. See 'skein stack update --status {}'",
+            update.noun(),
+            update.stack,
+            update.phase,
+            update.stack
+        );
+        let reason =
+            if stack_updates::is_blocked(&update) { Reason::UpdateBlocked } else { Reason::WaitingForUpdate };
+
+        return Some((stack_updates::RUN_KEY.into(), Waiting { reason, message }));
+    }
+
+    let predecessor = writers::predecessor(view, pod)?;
+    let key = keys::object(Pod::KIND, pod.namespace(), predecessor.pod.name());
+    Some((key, explain_wait(view, &predecessor)))
 }
 
 fn explain_wait(view: &View, Predecessor { pod, data }: &Predecessor) -> Waiting {

@@ -115,7 +115,7 @@ impl PodTask {
         let leases = self.host.addresses.leases(self.uid.as_str()).into_iter().map(|lease| lease.address);
         let address_claim_keys =
             leases.filter(|address| !self.cluster.network().pod_cidr.contains(*address)).map(fixed::key);
-        let keys = pod_dependencies.keys.into_iter().chain(self.predecessor_key.clone());
+        let keys = pod_dependencies.keys.into_iter().chain(self.awaited_key.clone());
         self.changes.set_keys(keys.chain(address_claim_keys));
     }
 

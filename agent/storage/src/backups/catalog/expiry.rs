@@ -1,7 +1,10 @@
-//! Decides which of a cluster's backups have expired. Full backups and backups of selected volumes are counted apart.
+//! Decides which of a cluster's backups have expired. Full backups, backups of selected volumes and those of updates are counted apart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::skein_v1::BackupPurpose;
+use control::stack_updates::UNDO_PERIOD;
+use jiff::SignedDuration;
 use jiff::tz::Offset;
 
 use super::{Keep, Scope, Snapshot};
@@ -15,7 +18,17 @@ pub fn expired<'a>(backups: &[&'a Snapshot], keep: Keep) -> Vec<&'a Snapshot> {
 
     let mut expired = expired_full_backups(with_scope(Scope::Cluster), keep);
     expired.extend(expired_volume_backups(with_scope(Scope::Volumes), keep.last));
+    expired.extend(with_scope(Scope::Update).filter(|backup| has_served_its_update(backup, backups[0])));
     expired
+}
+
+fn has_served_its_update(backup: &Snapshot, newest: &Snapshot) -> bool {
+    if backup.purpose() == Some(BackupPurpose::Preliminary) {
+        return backup.id != newest.id;
+    }
+
+    // The period of an undo begins only when the update has ended.
+    newest.time.duration_since(backup.time) > UNDO_PERIOD + SignedDuration::from_hours(24)
 }
 
 /// The days, weeks or months whose last backup is kept.
@@ -87,7 +100,7 @@ fn expired_volume_backups<'a>(backups: impl Iterator<Item = &'a Snapshot>, keep:
 #[cfg(test)]
 mod tests {
     use api::skein_v1::BackupRetention;
-    use jiff::{SignedDuration, Timestamp};
+    use jiff::Timestamp;
 
     use super::*;
 
@@ -145,6 +158,20 @@ mod tests {
             _ => "kind=volume-manifest volume=x/b".into(),
         };
         assert_eq!(simulate(0..10, keep(1, 1, 0, 0), tags), ["01-01T09", "01-01T01", "01-01T00"]);
+    }
+
+    #[test]
+    fn backups_of_updates_last_a_week_and_displace_no_other() {
+        let tags = |hour| match hour {
+            0 => "kind=volume-manifest volume=x/a".into(),
+            1 => "kind=volume-manifest volume=x/a purpose=preliminary".into(),
+            2 => "kind=volume-manifest volume=x/a purpose=before-update".into(),
+            _ => full(hour),
+        };
+        let remaining = |days: i64| simulate([0, 1, 2, days * 24].into_iter(), keep(1, 0, 0, 0), tags);
+
+        assert_eq!(remaining(8), ["01-09T00", "01-01T02", "01-01T00"]);
+        assert_eq!(remaining(9), ["01-10T00", "01-01T00"]);
     }
 
     #[test]

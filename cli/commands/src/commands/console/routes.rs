@@ -46,6 +46,8 @@ const ROUTES: &[(&str, &str, Transport)] = &[
     ("GET", "/skein/v1/diagnosis/*/NAME", Transport::Request),
     ("GET", "/skein/v1/diagnosis/*/*/NAME", Transport::Request),
     ("GET", "/skein/v1/needs/*/*/NAME", Transport::Request),
+    ("GET", "/skein/v1/stack-updates/*/NAME", Transport::Request),
+    ("POST", "/skein/v1/stack-checks/*/NAME", Transport::Request),
     ("GET|POST", "/skein/v1/backup-sets", Transport::Request),
     ("GET", "/skein/v1/nodes/*/usage|recent-usage", Transport::Request),
     ("GET", "/skein/v1/containers/*/*/usage|recent-usage", Transport::Request),

@@ -114,6 +114,11 @@ pub async fn ensure_present(
     transfer::Pull::silently(client, name, logins).await.map(|()| name.into())
 }
 
+/// `REPOSITORY@DIGEST` for an image's name.
+pub fn by_digest(name: &str, digest: &str) -> String {
+    format!("{}@{digest}", familiar_parts(name).0)
+}
+
 /// Adds the remedy to the agent's error for a missing image.
 fn explain_missing(error: ClientError) -> CommandError {
     match error {

@@ -8,6 +8,7 @@ mod nodes;
 mod project;
 mod scale;
 mod shipping;
+mod updates;
 pub mod upload;
 mod waiting;
 
@@ -59,6 +60,14 @@ pub enum Stack {
     Logs(logs::Logs),
     /// Set the number of replicas of services, until the next deploy.
     Scale(scale::Scale),
+    /// List the services whose tags name newer images in their registries.
+    Outdated(updates::outdated::Outdated),
+    /// Update a stack to its newer images. If that fails, restore its volumes and its images (experimental).
+    Update(updates::Update),
+    /// Undo a stack's last protected update, with or without its data (experimental).
+    Undo(updates::Undo),
+    /// Show or set whether a stack's newer images are announced or installed automatically (experimental).
+    AutoUpdate(updates::outdated::AutoUpdate),
     /// Remove stacks. Their volumes are kept.
     #[command(visible_aliases = ["remove", "down"])]
     Rm {
@@ -126,6 +135,10 @@ impl Stack {
             Stack::Ps(Listed { named, output }) => named.in_cluster(client).ps(output).await,
             Stack::Logs(logs) => logs.run(client).await,
             Stack::Scale(scale) => scale.run(client).await,
+            Stack::Outdated(outdated) => outdated.run(client).await,
+            Stack::Update(update) => update.run(client).await,
+            Stack::Undo(undo) => undo.run(client).await,
+            Stack::AutoUpdate(auto_update) => auto_update.run(client).await,
             Stack::Rm { stacks, scope } => {
                 for name in &stacks {
                     DeployedStack { client, namespace: &scope.namespace, name }.rm().await?;

@@ -1,11 +1,42 @@
 //! Counts the voters that remain without one node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Obstacle, ObstacleKind};
 
 /// Pairs of nodes of which the first reports that it cannot reach the second.
 pub type BrokenLinks = BTreeSet<(String, String)>;
+
+/// The nodes whose votes cannot be counted on, each with the reason.
+pub type Absences = BTreeMap<String, Absence>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Absence {
+    /// The node that checks gets no response from it.
+    Silent,
+    CannotWrite,
+    Drill,
+    /// Another operation may take it down at any moment.
+    Restarting,
+    /// It keeps its vote until the leader has replaced it.
+    Removed,
+}
+
+impl Absence {
+    pub fn of_all(self, nodes: impl IntoIterator<Item = String>) -> Absences {
+        nodes.into_iter().map(|node| (node, self)).collect()
+    }
+
+    fn predicate(self) -> &'static str {
+        match self {
+            Absence::Silent => "does not respond to this node",
+            Absence::CannotWrite => "is unable to store writes",
+            Absence::Drill => "is in a drill",
+            Absence::Restarting => "is restarting",
+            Absence::Removed => "has been removed",
+        }
+    }
+}
 
 /// Whether the quorum survives without one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -22,20 +53,19 @@ impl QuorumCheck {
     pub fn without(
         node: &str,
         voters: &BTreeSet<String>,
-        unavailable: &BTreeSet<String>,
+        unavailable: &Absences,
         broken: &BrokenLinks,
     ) -> QuorumCheck {
-        let remaining: Vec<&String> = voters.difference(unavailable).filter(|voter| *voter != node).collect();
+        let remains = |voter: &&String| *voter != node && !unavailable.contains_key(*voter);
+        let remaining: Vec<&String> = voters.iter().filter(remains).collect();
         let majority = voters.len() / 2 + 1;
         let mut summary =
             format!("{} of {} voters would remain, and it needs {majority}", remaining.len(), voters.len());
 
-        let missing: Vec<&str> = voters.intersection(unavailable).map(String::as_str).collect();
+        let describe = |voter: &String| Some(format!("{voter} {}", unavailable.get(voter)?.predicate()));
+        let missing: Vec<String> = voters.iter().filter_map(describe).collect();
         if !missing.is_empty() {
-            summary += &format!(
-                " (already down, unreachable, unable to store writes, in a drill or restarting: {})",
-                missing.join(", ")
-            );
+            summary += &format!(" ({})", missing.join(", "));
         }
 
         let relevant =
@@ -99,11 +129,23 @@ mod tests {
             ("abcde", "", "bd be cd ce", Some(Links)),
         ] {
             let broken = links.split_whitespace().map(|pair| (pair[..1].into(), pair[1..].into())).collect();
-            let check = QuorumCheck::without("a", &names(voters), &names(unavailable), &broken);
+            let absences = Absence::Silent.of_all(unavailable.chars().map(String::from));
+            let check = QuorumCheck::without("a", &names(voters), &absences, &broken);
 
             let kind = check.obstacle().map(|obstacle| obstacle.kind);
             assert_eq!(kind, expected, "{voters} {unavailable} {links}: {}", check.summary);
             assert_eq!(check.holds, expected.is_none());
         }
+    }
+
+    #[test]
+    fn the_summary_names_why_each_voter_is_missing() {
+        let voters = "abcde".chars().map(String::from).collect();
+        let absences = Absences::from([("b".into(), Absence::Drill), ("c".into(), Absence::CannotWrite)]);
+
+        assert_eq!(
+            QuorumCheck::without("a", &voters, &absences, &BrokenLinks::new()).summary,
+            "2 of 5 voters would remain, and it needs 3 (b is in a drill, c is unable to store writes)"
+        );
     }
 }

@@ -173,14 +173,15 @@ pub fn print_status(status: &BackupStatus) {
 }
 
 pub fn print_list(backups: &[BackupSummary]) {
-    let row = |BackupSummary { id, cluster, time, result, bytes, volumes }: &BackupSummary| {
+    let row = |BackupSummary { id, cluster, time, result, bytes, volumes, purpose }: &BackupSummary| {
+        let purpose = purpose.map(|purpose| format!(" ({})", purpose.as_str())).unwrap_or_default();
         vec![
             id.clone(),
             format!("{time:.0}"),
             result.as_str().into(),
             format_size(*bytes),
             format!("{cluster:.8}"),
-            if volumes.is_empty() { "cluster".into() } else { volumes.join(",") },
+            if volumes.is_empty() { "cluster".into() } else { volumes.join(",") + &purpose },
         ]
     };
     let headers = ["ID", "FINISHED", "RESULT", "SIZE", "CLUSTER", "CONTENTS"].map(String::from);

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use api::fitness::Cause;
 use api::skein_v1::copies::LastCopies;
-use api::skein_v1::obstacles::{BrokenLinks, NodeObstacles, Obstacle, ObstacleKind, Operation, QuorumCheck};
-use api::skein_v1::{BackupStatus, Endpoint, MemberState, MemberStatus, NodeData, RebootStatus};
+use api::skein_v1::obstacles::{
+    Absence, Absences, BrokenLinks, NodeObstacles, Obstacle, ObstacleKind, Operation, QuorumCheck,
+};
+use api::skein_v1::{BackupStatus, Endpoint, MemberState, NodeData, RebootStatus};
 use serde::de::DeserializeOwned;
 
 use crate::client::{Client, ClientError, decode};
@@ -64,13 +66,18 @@ async fn optional<T: DeserializeOwned>(client: &Client, endpoint: Endpoint<'_>) 
 }
 
 fn quorum(status: &ClusterStatus, node: &str) -> QuorumCheck {
-    let is_available = |member: &&MemberStatus| {
-        member.state == MemberState::Alive
-            && !member.disk_full
-            && !member.unfit_cause().is_some_and(Cause::is_stale)
-    };
-    let available: BTreeSet<String> =
-        status.members.iter().filter(is_available).map(|member| member.name.clone()).collect();
+    let mut absences = Absences::new();
+    for voter in &status.voters {
+        let absence = match status.members.iter().find(|member| member.name == *voter) {
+            None => Absence::Removed,
+            Some(member) if member.disk_full || member.unfit_cause().is_some_and(Cause::is_stale) => {
+                Absence::CannotWrite
+            }
+            Some(member) if member.state != MemberState::Alive => Absence::Silent,
+            Some(_) => continue,
+        };
+        absences.insert(voter.clone(), absence);
+    }
     let voters: BTreeSet<String> = status.voters.iter().cloned().collect();
 
     let mut broken = BrokenLinks::new();
@@ -78,5 +85,5 @@ fn quorum(status: &ClusterStatus, node: &str) -> QuorumCheck {
         broken.extend(member.unreachable_nodes.iter().map(|peer| (member.name.clone(), peer.clone())));
     }
 
-    QuorumCheck::without(node, &voters, &(&voters - &available), &broken)
+    QuorumCheck::without(node, &voters, &absences, &broken)
 }

@@ -1,8 +1,8 @@
 //! Carries over what a stack has from earlier deploys: its replicas' identities, and the files that rollbacks need.
 
-use api::Object;
 use api::skein_v1::{ClusterStatus, Endpoint};
-use api::typed::{ControllerRevision, DaemonSet, Deployment, Pod, ReplicaSet};
+use api::typed::{ControllerRevision, DaemonSet, Deployment, Job, Pod, ReplicaSet};
+use api::{Kind, Object};
 use docker_compat::stack::{Stack, history};
 use hyper::Method;
 use serde_json::Value;
@@ -42,13 +42,41 @@ impl DeployedStack<'_> {
         stack.keep_identities(existing, &pods, is_upgraded).map_err(CommandError::Failed)
     }
 
+    async fn revisions(self, kinds: &[&Kind]) -> Result<Vec<Object>, CommandError> {
+        let mut revisions = Vec::new();
+        for kind in [Deployment::KIND, DaemonSet::KIND, ReplicaSet::KIND, ControllerRevision::KIND]
+            .iter()
+            .chain(kinds)
+        {
+            revisions.extend(if_allowed(self.list_owned(&[kind]).await)?.unwrap_or_default());
+        }
+
+        Ok(revisions)
+    }
+
+    async fn create_copy(self, copy: &Object) -> Result<(), CommandError> {
+        let path = resources::list_path(kind_of(copy)?, self.namespace, None);
+
+        match self.client.request_json(Method::POST, &path, "application/json", copy.to_vec()).await {
+            Ok(_) | Err(ClientError::Api { code: 409, .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Like [`Self::update_history`], for a protected deploy. It deletes nothing, and needs every copy.
+    pub async fn save_files_for_rollback(self, stack: &Stack) -> Result<(), CommandError> {
+        let stored = self.list_owned(&FILE_KINDS).await?;
+        for copy in history::copies_for_rollback(stack, &stored, &self.revisions(&[Job::KIND]).await?) {
+            self.create_copy(&copy).await?;
+        }
+
+        Ok(())
+    }
+
     /// Must precede the changes of the stack's Secrets and ConfigMaps.
     pub async fn update_history(self, stack: &Stack) -> Result<(), CommandError> {
         let stored = self.list_owned(&FILE_KINDS).await?;
-        let mut revisions = Vec::new();
-        for kind in [Deployment::KIND, DaemonSet::KIND, ReplicaSet::KIND, ControllerRevision::KIND] {
-            revisions.extend(if_allowed(self.list_owned(&[kind]).await)?.unwrap_or_default());
-        }
+        let revisions = self.revisions(&[]).await?;
 
         let plan = history::plan(stack, &stored, &revisions);
         for copy in &plan.delete {
@@ -60,17 +88,16 @@ impl DeployedStack<'_> {
         }
 
         for copy in &plan.create {
-            let path = resources::list_path(kind_of(copy)?, self.namespace, None);
-            match self.client.request_json(Method::POST, &path, "application/json", copy.to_vec()).await {
-                Ok(_) | Err(ClientError::Api { code: 409, .. }) => {}
+            match self.create_copy(copy).await {
+                Ok(()) => {}
                 // A quota that suits the stack itself must not prevent its updates.
-                Err(error @ ClientError::Api { code: 403 | 422, .. }) => {
+                Err(CommandError::Client(error @ ClientError::Api { code: 403 | 422, .. })) => {
                     output::warn(&format!(
                         "cannot save {}, so a rollback does not restore that file: {error}",
                         copy.name()
                     ));
                 }
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(error),
             }
         }
 

@@ -3,6 +3,7 @@
 mod directories;
 mod objects;
 mod plan;
+mod protected;
 mod review;
 mod source;
 mod tenant;
@@ -74,6 +75,10 @@ pub struct Deploy {
     /// Give services the GPUs and other devices that they reserve, through CDI (experimental).
     #[arg(long)]
     reserve_devices: bool,
+    /// Stop the stack and back its volumes up first. If the new revision fails, restore them and start the previous
+    /// one. Waits for the end, unless you add --detach (experimental).
+    #[arg(long, conflicts_with = "output")]
+    protected: bool,
     /// Wait until all services are ready, and fail unless each runs the new revision.
     #[arg(long)]
     wait: bool,
@@ -161,6 +166,10 @@ impl Deploy {
         let mut prepared = self.prepare(client, project, &inputs).await?;
         let deployed = prepared.deployed;
 
+        if self.protected {
+            self.check_protection(&prepared).await.or_else(|refusal| self.refuse(refusal))?;
+        }
+
         if self.dry_run {
             self.print(&prepared);
         } else {
@@ -170,7 +179,12 @@ impl Deploy {
 
             check_replication(client, &prepared.stack, &prepared.existing_objects).await?;
             deployed.store_source(inputs.console).await?;
-            self.apply(&mut prepared).await?;
+
+            if self.protected {
+                self.apply_protected(&mut prepared).await?;
+            } else {
+                self.apply(&mut prepared).await?;
+            }
         }
 
         nodes::print_survival(client, deployed.namespace, &mut prepared.stack).await;
@@ -297,7 +311,7 @@ impl Deploy {
         let present = provider.inspect().await?;
         provider.report_unchecked(&present);
         if self.dry_run {
-            return Ok(present);
+            return provider.with_updates(present).await;
         }
 
         provider.provide(&present).await?;
@@ -310,7 +324,7 @@ impl Deploy {
             ));
         }
 
-        Ok(images)
+        provider.with_updates(images).await
     }
 
     fn print(&self, prepared: &Prepared<'_>) {
@@ -329,34 +343,15 @@ impl Deploy {
     }
 
     async fn apply(&self, prepared: &mut Prepared<'_>) -> Result<(), CommandError> {
-        let Prepared { deployed, stack, existing_objects, directories, plan } = prepared;
-        let deployed = *deployed;
+        let deployed = prepared.deployed;
         let timeout = Duration::from_secs(self.wait_timeout);
 
-        for object in &stack.shared {
-            if find(existing_objects, object.kind(), object.name()).is_some() {
-                continue;
-            }
+        prepared.create_shared().await?;
+        prepared.directories.fill_unused(timeout).await?;
+        deployed.update_history(&prepared.stack).await?;
+        prepared.apply_files().await?;
 
-            let mut object = object.clone();
-            if kind_of(&object)? == Network::KIND {
-                object.set_label(NAMESPACE_LABEL, deployed.namespace);
-            }
-            deployed.apply(&object).await?;
-        }
-
-        directories.fill_unused(timeout).await?;
-
-        deployed.update_history(stack).await?;
-        let mut changed_files = Vec::new();
-        for object in &stack.files {
-            let applied = deployed.apply(object).await?;
-            if review::changes_content(&applied) {
-                changed_files.push(Object(applied.after));
-            }
-        }
-        stack.record_versions(&Versions { before: &plan.stored, changed: &changed_files });
-
+        let Prepared { stack, directories, plan, .. } = prepared;
         let Removals { first, stopped, last, networks, .. } = &plan.removals;
         for object in first {
             deployed.delete(object).await?;
@@ -410,6 +405,37 @@ impl Deploy {
             revisions.wait_until_stable().await?;
         }
 
+        Ok(())
+    }
+}
+
+impl Prepared<'_> {
+    async fn create_shared(&self) -> Result<(), CommandError> {
+        for object in &self.stack.shared {
+            if find(&self.existing_objects, object.kind(), object.name()).is_some() {
+                continue;
+            }
+
+            let mut object = object.clone();
+            if kind_of(&object)? == Network::KIND {
+                object.set_label(NAMESPACE_LABEL, self.deployed.namespace);
+            }
+            self.deployed.apply(&object).await?;
+        }
+
+        Ok(())
+    }
+
+    async fn apply_files(&mut self) -> Result<(), CommandError> {
+        let mut changed_files = Vec::new();
+        for object in &self.stack.files {
+            let applied = self.deployed.apply(object).await?;
+            if review::changes_content(&applied) {
+                changed_files.push(Object(applied.after));
+            }
+        }
+
+        self.stack.record_versions(&Versions { before: &self.plan.stored, changed: &changed_files });
         Ok(())
     }
 }

@@ -5,8 +5,9 @@ use std::io::Write;
 
 use api::Object;
 use api::reference::{OWN_REGISTRY, Reference};
-use api::skein_v1::ImageDetails;
+use api::skein_v1::{ImageDetails, KeptImage};
 use api::stacks::task;
+use api::stacks::updates::updated_digest;
 use api::typed::Image;
 use clap::{Parser, ValueEnum};
 use docker_compat::stack::{Build, PullPolicy, Service, build_order};
@@ -63,20 +64,69 @@ impl Images {
 
 impl Provider<'_> {
     pub async fn inspect(&self) -> Result<Images, CommandError> {
-        let DeployedStack { client, namespace, .. } = self.stack;
-
         let mut found = Images::default();
         for Service { image: name, .. } in self.services {
-            match client.fetch(&images::own::details_path(client, namespace, name).await?).await {
-                Ok(ImageDetails { image, mut config, .. }) => {
-                    found.0.insert(name.clone(), (Object(image), config["config"].take()));
-                }
-                Err(ClientError::Api { code: 404, .. }) => {}
-                Err(error) => return Err(error.into()),
-            }
+            found.0.extend(self.details(name).await?.map(|details| (name.clone(), details)));
         }
 
         Ok(found)
+    }
+
+    async fn details(&self, name: &str) -> Result<Option<(Object, Value)>, CommandError> {
+        let DeployedStack { client, namespace, .. } = self.stack;
+
+        match client.fetch(&images::own::details_path(client, namespace, name).await?).await {
+            Ok(ImageDetails { image, mut config, .. }) => Ok(Some((Object(image), config["config"].take()))),
+            Err(ClientError::Api { code: 404, .. }) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Keeps the images that an update or its rollback has chosen, which the cluster's tags do not name.
+    pub async fn with_updates(&self, mut present: Images) -> Result<Images, CommandError> {
+        let kept_images = self.stack.kept_images().await?;
+        let mut replacements = BTreeMap::new();
+
+        for service in self.services {
+            let name = &service.image;
+            let Some(digest) = self.kept_digest(service, &present, kept_images.get(name)) else { continue };
+
+            let deleted = || {
+                CommandError::Failed(format!(
+                    "the image that an update gave service {} is gone: run 'skein pull {name}'",
+                    service.name
+                ))
+            };
+            let details = self.details(&images::by_digest(name, &digest)).await?.ok_or_else(deleted)?;
+            replacements.insert(name.clone(), details);
+        }
+
+        present.0.extend(replacements);
+        Ok(present)
+    }
+
+    fn kept_digest(&self, service: &Service, present: &Images, kept: Option<&KeptImage>) -> Option<String> {
+        let Service { name, image, .. } = service;
+        let (tag_digest, _) = present.get(image)?;
+
+        let Some(kept) = kept.filter(|kept| kept.tag == tag_digest) else {
+            return self.stored.iter().find_map(|workload| updated_digest(workload, image, &tag_digest));
+        };
+        if !kept.is_tag_rejected {
+            return Some(kept.running.clone());
+        }
+
+        // Whoever builds an image, or asks the registry, means to run it.
+        let history = format!("service {name}: an update to the present {image} has failed or was undone");
+        if self.may_replace(service, present) || !self.has_remote_tag(service, present) {
+            output::warn(&format!("{history}, and this deploy tries it again"));
+            return None;
+        }
+
+        output::warn(&format!(
+            "{history}, so it keeps its image. To try again, add '--protected --resolve-image always'"
+        ));
+        Some(kept.running.clone())
     }
 
     /// Builds first, because a service may use the image of another. `present` are the images from before.

@@ -43,6 +43,7 @@ inputs replication 'agent/storage/src/replication*' 'crates/control/src/replicat
     'crates/api/src/replication*' agent/disks/src/volumes/replicated.rs agent/network/src/network/replication.rs "${without_tests[@]}"
 inputs backups 'agent/storage/src/backups*' "${without_tests[@]}"
 inputs stacks 'crates/docker-compat/src/stack*' "${without_tests[@]}"
+inputs updates 'crates/control/src/stack_updates*' 'agent/operations/src/stack_updates*' agent/network/src/network/seclusion.rs "${without_tests[@]}"
 inputs fencing 'crates/control/src/fencing*' agent/pods/src/pods/fencing.rs cli/commands/src/commands/cluster/drain.rs
 inputs formats crates/control/src/features.rs raft-store/src/{codec,version,wire}.rs agent/cluster/src/mesh/wire.rs \
     crates/portable/src/codec.rs 'cli/commands/src/commands/cluster/upgrade*'

@@ -83,6 +83,8 @@ test_stage programs 15 setup-programs "shipped cluster-tests program-tests peer-
     "Third-party programs, such as Helm, Traefik, BIND and Prometheus" 'test(/^programs::/)'
 test_stage deploys 8 setup-programs "shipped cluster-tests peer-versions" \
     "Deploys and rollbacks keep their images and one writer, with Compose and PostgreSQL" 'test(/^deploys::/)'
+test_stage updates 10 setup-programs "shipped cluster-tests peer-versions" \
+    "A failed update of PostgreSQL's stack loses no row, with a kill in each phase" 'test(/^updates::/)'
 test_stage deletions 12 setup-programs "shipped cluster-tests peer-versions" \
     "Deletions keep what is needed, latent faults are listed, and 100 versions fit on small disks" 'test(/^deletions::/)'
 test_stage memory 3 "" "shipped cluster-tests" "Pods and builds that use too much memory are stopped, and the others are not" 'test(/^workloads::memory::/)'
@@ -212,12 +214,14 @@ done
 replicated_stage vm-replicated-stack 10 "" "replication stacks" "Replicated volumes: a stack" "stack --system debian-12"
 replicated_stage vm-replicated-waiting 15 "" "replication stacks holds" \
     "A highly available stack: no GET fails through a deploy, drains and power cuts" "waiting --system minimal-13"
+replicated_stage vm-replicated-updates 20 "" "replication backups updates" \
+    "Failed updates of PostgreSQL are rolled back through power cuts, and lose no commit" "updates --system minimal-13"
 replicated_stage vm-replicated-broker 25 "" "replication stacks" "RabbitMQ with ./data keeps its confirmed messages through a power cut" \
     "broker --system minimal-13"
 replicated_stage vm-replicated-systemd 10 "" "replication packaging" "Replicated volumes: upgrade and shutdown" systemd
 replicated_stage vm-replicated-rest 20 "" replication "Replicated volumes: scale, speed and lifecycle" "many large speed lifecycle"
-stage vm-reboots 20 binaries "vm-replicated reboots" "Installation over SSH, then reboots in turn under a web service and PostgreSQL" \
-    'make package ARCH= && make vm-replicated ARGS=reboots'
+stage vm-reboots 20 binaries "vm-replicated reboots" "Debian 13: installation over SSH, then reboots in turn under a web service and PostgreSQL" \
+    'make package ARCH= && make vm-replicated ARGS="reboots --system debian-13"'
 stage vm-fleet 22 "binaries build-7deed22" "vm-replicated fleet" \
     "From a laptop: install 0.4.0, upgrade, replace a dead machine and retire another, under a writer" \
     'make package ARCH= && make vm-replicated ARGS=fleet'
@@ -229,7 +233,7 @@ done
 vm_stage vm-cgroup2-kernel 23 test-programs "runtime netlink kernel-tests vm-hosts" "The kernel tests on Debian 13's kernel, with AppArmor" cgroup2-kernel
 
 # The parts of the gate.
-group slow upgrade-7deed22 postgres deploys deletions machines memory nginx sabotage random-user-checks waits
+group slow upgrade-7deed22 postgres deploys updates deletions machines memory nginx sabotage random-user-checks waits
 group peers parity parity-docker clients console rustdoc
 group vm-systemd vm-upgrade-previous vm-lifecycle
 

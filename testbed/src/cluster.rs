@@ -283,6 +283,11 @@ impl Cluster {
         self.inner.inject(fault, rng)
     }
 
+    /// Joins a new node as a witness, and returns its name.
+    pub fn add_witness(&self) -> Result<String, ClusterError> {
+        self.inner.add_witness()
+    }
+
     /// The active network, disk and clock faults, as the commands that inject them.
     pub fn faults(&self) -> Vec<String> {
         let mut faults = self.inner.network.describe();

@@ -66,7 +66,7 @@ impl Nodes {
                 let host = self.boot_new_node()?;
                 // Other faults, above all `heal`, must not wait for a join or a drain.
                 drop(injection_guard);
-                self.join_new_node(host)?;
+                self.join_new_node(host, &[])?;
                 description = format!("add {}", host.name());
                 hosts.push(host);
             }
@@ -257,6 +257,16 @@ impl Nodes {
         Ok(stopped_hosts)
     }
 
+    /// Like [`Fault::Add`]. Returns the node's name.
+    pub fn add_witness(&self) -> Result<String, ClusterError> {
+        let injection_guard = self.injection_lock.lock();
+        let host = self.boot_new_node()?;
+        drop(injection_guard);
+
+        self.join_new_node(host, &["--witness"])?;
+        Ok(host.name().into())
+    }
+
     fn boot_new_node(&self) -> Result<&Host, ClusterError> {
         let hosts = self.testbed.hosts();
         let count = self.records.lock().len();
@@ -271,9 +281,9 @@ impl Nodes {
         Ok(host)
     }
 
-    fn join_new_node(&self, host: &Host) -> Result<(), ClusterError> {
+    fn join_new_node(&self, host: &Host, join_flags: &[&str]) -> Result<(), ClusterError> {
         if !self.is_bare {
-            self.join(host).inspect_err(|_| drop(self.discard(host)))?;
+            self.join(host, join_flags).inspect_err(|_| drop(self.discard(host)))?;
         }
 
         self.with_record(host, |node| node.removed = false);

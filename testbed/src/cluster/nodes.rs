@@ -141,9 +141,15 @@ impl Nodes {
         Ok(())
     }
 
-    pub fn join(&self, host: &Host) -> Result<(), ClusterError> {
+    pub fn join(&self, host: &Host, join_flags: &[&str]) -> Result<(), ClusterError> {
         let member = self.serving_hosts().into_iter().find(|other| other.name() != host.name());
-        self.join_through(member.ok_or(ClusterError::NoAgent)?, host, &[])
+        let command = self.create_join_command(member.ok_or(ClusterError::NoAgent)?, &[])?;
+
+        let argv: Vec<&str> = command.iter().map(String::as_str).chain(join_flags.iter().copied()).collect();
+        self.run_on(host, &argv)?;
+
+        self.report_joined(host);
+        Ok(())
     }
 
     pub fn wait_ready(&self, host: &Host) -> Result<(), ClusterError> {

@@ -28,7 +28,9 @@ pub struct Model {
     pub spare_storage: Vec<Storage>,
     /// By their numbers. The cluster may list more.
     pub backups: BTreeMap<u32, Marks>,
+    /// Those that run pods.
     pub nodes: Vec<String>,
+    pub witness: Option<String>,
     pub added_node_count: usize,
     /// A dry run precedes each deploy and apply.
     pub previews: bool,

@@ -127,8 +127,9 @@ impl Player<'_> {
 
         for step in script.0.chunk_by(|_, next| !matches!(next, Action::Step(_))) {
             // A second fault at the same time would end the quorum.
-            let needs_calm =
-                step.iter().any(|action| matches!(action, Action::Fault(_) | Action::Restart(_)));
+            let needs_calm = step
+                .iter()
+                .any(|action| matches!(action, Action::Fault(_) | Action::AddWitness | Action::Restart(_)));
             let _calm: Option<MutexGuard<'_, ()>> = self.faults.filter(|_| needs_calm).map(Faults::hold_back);
 
             if let Some(Action::Step(name)) = step.first() {
@@ -149,6 +150,7 @@ impl Player<'_> {
             Action::Run(command) => self.run(command).map(drop),
             Action::Preview(command) => self.preview(command),
             Action::Fault(fault) => self.inject(fault),
+            Action::AddWitness => self.add_witness(),
             Action::Reached(expectations) => self.check_reached(expectations),
             Action::Mark(number, expectations) => self.mark(*number, expectations),
             Action::Kept { tags, volumes } => self.check_kept(tags, volumes),
@@ -248,6 +250,15 @@ impl Player<'_> {
         }
 
         if fault.starts_with("kill") { Ok(()) } else { self.wait_for_nodes() }
+    }
+
+    fn add_witness(&self) -> Result<(), Finding> {
+        let result = self.cluster.add_witness().map_err(SetupError::from);
+        if let Err(error) = result.and_then(|node| self.prepare(&[node])) {
+            return Check::ExitCode.fails(format!("the witness has not joined: {error}"));
+        }
+
+        self.wait_for_nodes()
     }
 
     /// A user waits for this after a node's start.

@@ -13,6 +13,8 @@ pub enum Action {
     Preview(Command),
     /// A command of the testbed, such as `kill host2`.
     Fault(String),
+    /// Joins a new node with `--witness`.
+    AddWitness,
     /// The last command has claimed that this runs now.
     Reached(Vec<Expectation>),
     /// Appends a number to these volumes, through their pods, and syncs it.
@@ -98,6 +100,7 @@ impl fmt::Display for Script {
                 Action::Run(command) => writeln!(f, "{}", command.line)?,
                 Action::Preview(command) => writeln!(f, "{}\n{}", command.dry_run(), command.line)?,
                 Action::Fault(fault) => writeln!(f, "skein-testbed {fault}")?,
+                Action::AddWitness => writeln!(f, "# Join another machine with 'skein join --witness'.")?,
                 Action::Mark(number, expectations) => {
                     for Expectation { label: (key, value), .. } in expectations {
                         let pods = format!("$(skein get pods -l {key}={value} -o name)");

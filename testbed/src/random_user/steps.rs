@@ -5,6 +5,7 @@ mod deletions;
 mod nodes;
 mod set;
 mod stack;
+mod updates;
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -46,6 +47,9 @@ pub static KINDS: &[Kind] = &[
     kind("remove-service", stack::remove_service),
     kind("recreate-stack", stack::recreate),
     kind("undo-service", stack::undo),
+    kind("update", updates::update),
+    kind("update-broken", updates::update_broken),
+    kind("undo-update", updates::undo_update),
     kind("apply", set::apply),
     kind("apply-broken", set::apply_broken),
     kind("undo-set", set::undo),
@@ -62,6 +66,7 @@ pub static KINDS: &[Kind] = &[
     kind("drain", nodes::drain),
     kind("kill", nodes::kill),
     kind("replace-node", nodes::replace),
+    kind("witness", nodes::replace_by_witness),
 ];
 
 impl Kind {

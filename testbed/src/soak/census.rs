@@ -19,6 +19,8 @@ pub(super) const IMAGES_AND_STORE: &str = "image data and the store";
 const RETAINED: &[(Kind, &str, u64)] = &[
     (Kind::StoreKeys, "o/core/events/", 60),
     (Kind::StoreKeys, "c/volume-moves/", 15),
+    (Kind::StoreKeys, "c/stack-state/", 1),
+    (Kind::StoreKeys, "c/stack-undo/", 1),
     // These two are fixed sets of keys, each created when a name first hashes to it.
     (Kind::StoreKeys, "a/containers/", 60),
     (Kind::StoreKeys, "a/references/", 60),

@@ -515,6 +515,26 @@ maintain_backup() {
     eventually skein backup rm "$(skein backup ls | awk 'END { print $1 }')"
 }
 
+# It uses the repository of maintain_backup.
+maintain_stack_update() {
+    local backup
+    install /dev/stdin "$directory/docker" <<SCRIPT
+#!/bin/sh
+echo '{"volumes": {"data": {"name": "$name"}}, "services": {"a": {"image": "small:1", "command": ["sleep", "'\$SECONDS_TO_SLEEP'"],
+  "stop_signal": "SIGKILL", "volumes": [{"type": "volume", "source": "data", "target": "/data"}]}}}'
+SCRIPT
+
+    create_volume
+    SECONDS_TO_SLEEP=600 PATH=$directory:$PATH skein stack deploy "$name"
+    SECONDS_TO_SLEEP=700 PATH=$directory:$PATH prints 'has succeeded' skein stack deploy --protected "$name"
+    skein stack rm "$name"
+    check_and_remove_volume
+
+    for backup in $(skein backup ls | awk '/[(](preliminary|before-update)[)]/ { print $1 }'); do
+        eventually skein backup rm "$backup"
+    done
+}
+
 # Runs alone, because a node that is joining or leaving would refuse the plan.
 maintain_reboot_plan() {
     eventually skein node reboot --all --if-required --dry-run

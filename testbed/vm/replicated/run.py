@@ -35,6 +35,7 @@ import sharing
 import speed
 import stack
 import systemd
+import updates
 import upgrade
 import verification
 import waiting
@@ -58,13 +59,14 @@ SECTIONS = [
     "commands",
     "stack",
     "waiting",
+    "updates",
     "broker",
     "maintenance",
     "restores",
     "backups",
     "lifecycle",
 ]
-SYSTEMS = ["minimal", "minimal-13", "minimal-unstable", "debian-12"]
+SYSTEMS = ["minimal", "minimal-13", "minimal-unstable", "debian-12", "debian-13"]
 # It needs other machines, and so runs alone.
 SYSTEMD_SECTION = "systemd"
 # It starts with bare machines and the package of `make package`, and so runs alone too.
@@ -99,7 +101,7 @@ def parse_arguments() -> argparse.Namespace:
     )
     # Three emulated machines on two cores pause often, and may be declared dead for that.
     parser.add_argument("--timeout-factor", type=int, default=3, metavar="FACTOR", help="of failure detection (default: 3)")
-    parser.add_argument("--system", choices=SYSTEMS, default="minimal", help="of the machines (default: minimal)")
+    parser.add_argument("--system", choices=SYSTEMS, help="of the machines (default: minimal, or debian-12 if a section runs alone)")
     parser.add_argument("--keep", action="store_true", help="leave the cluster running; after a failure, with its faults and volumes")
     parser.add_argument(
         "--reuse", action="store_true", help="heal, empty and use the kept cluster, and keep it; installs a changed SKEIN_BIN"
@@ -120,6 +122,10 @@ def parse_arguments() -> argparse.Namespace:
         parser.error(f"{arguments.sections[0]} needs a package: run 'make package'")
     if FLEET_SECTION in arguments.sections and arguments.reuse:
         parser.error(f"{FLEET_SECTION} needs new machines: omit --reuse")
+    needs_systemd = arguments.sections in SEPARATE_SECTIONS
+    arguments.system = arguments.system or ("debian-12" if needs_systemd else "minimal")
+    if needs_systemd and not arguments.system.startswith("debian"):
+        parser.error(f"{arguments.sections[0]} needs systemd: choose debian-12 or debian-13")
     if arguments.backups < 1:
         parser.error("--backups must be at least 1")
     if arguments.faults < 1:
@@ -175,6 +181,7 @@ def run_sections(machines: Machines, arguments: argparse.Namespace) -> None:
         "commands": commands.run,
         "stack": stack.run,
         "waiting": waiting.run,
+        "updates": updates.run,
         "broker": broker.run,
         "maintenance": maintenance.run,
         "restores": restores.run,
@@ -245,10 +252,9 @@ def run_outside(arguments: argparse.Namespace) -> int:
     with contextlib.nullcontext() if is_kept else removed_afterwards(arguments.directory):
         if not arguments.reuse:
             testbed("down")
-            system = "debian-12" if arguments.sections in SEPARATE_SECTIONS else arguments.system
             bare = ["--bare"] if arguments.sections in BARE_SECTIONS else []
             count = fleet.MACHINE_COUNT if is_fleet else 3
-            if testbed("up", "--driver", "qemu", "--system", system, "--nodes", str(count), *bare, binary=first_binary) != 0:
+            if testbed("up", "--driver", "qemu", "--system", arguments.system, "--nodes", str(count), *bare, binary=first_binary) != 0:
                 return 2
             (arguments.directory / "installed").write_text(binary_version())
 

@@ -14,17 +14,21 @@ pub fn move_volume(user: &mut User) -> Option<()> {
     Some(())
 }
 
-pub fn back_up(user: &mut User) -> Option<()> {
-    if user.model.volumes.is_empty() {
-        return None;
-    }
-
+pub fn configure_backups(user: &mut User) {
     if user.model.backups.is_empty() {
         let flags = format!(
             "--repository $PWD/repository --node host1 --every off --keep {KEPT_BACKUPS} --max-pause 20s"
         );
         user.script.run(format!("echo password | skein backup configure --password-file - {flags}"));
     }
+}
+
+pub fn back_up(user: &mut User) -> Option<()> {
+    if user.model.volumes.is_empty() {
+        return None;
+    }
+
+    configure_backups(user);
 
     let number = user.model.next_number();
     let id = format!("grep -o '[0-9]*-[0-9]*-[0-9a-f]*' output | head -1 >backup-{number}");

@@ -25,7 +25,7 @@ pub fn drain(user: &mut User) -> Option<()> {
 
 /// The node returns at once, or after its pods were replaced.
 pub fn kill(user: &mut User) -> Option<()> {
-    let node = user.choose(user.model.nodes.clone())?;
+    let node = user.choose(Vec::from_iter(user.model.nodes.iter().chain(&user.model.witness).cloned()))?;
     user.script.push(Action::Fault(format!("kill {node}")));
 
     // The user's commands run on the first node.
@@ -40,19 +40,41 @@ pub fn kill(user: &mut User) -> Option<()> {
     Some(())
 }
 
-/// The first node stays, because it has the user's files and the backups.
 pub fn replace(user: &mut User) -> Option<()> {
+    let new_node = next_name(user)?;
+    user.script.push(Action::Fault("add".into()));
+
+    retire(user)?;
+    user.model.nodes.push(new_node);
+    Some(())
+}
+
+/// Leaves two machines and a witness.
+pub fn replace_by_witness(user: &mut User) -> Option<()> {
+    if user.model.witness.is_some() {
+        return None;
+    }
+
+    user.model.witness = Some(next_name(user)?);
+    user.script.push(Action::AddWitness);
+    retire(user)
+}
+
+fn next_name(user: &mut User) -> Option<String> {
     if user.model.added_node_count == MAX_ADDED_NODES {
         return None;
     }
 
-    let old_node = user.choose(user.model.nodes[1..].to_vec())?;
     user.model.added_node_count += 1;
-    user.model.nodes.retain(|node| *node != old_node);
-    user.model.nodes.push(format!("host{}", NODE_COUNT + user.model.added_node_count));
+    Some(format!("host{}", NODE_COUNT + user.model.added_node_count))
+}
 
-    user.script.push(Action::Fault("add".into()));
-    user.script.run(format!("skein node drain {old_node} --move-volumes --timeout 10m"));
-    user.script.push(Action::Fault(format!("remove {old_node}")));
+/// The first node stays, because it has the user's files and the backups.
+fn retire(user: &mut User) -> Option<()> {
+    let node = user.choose(user.model.nodes[1..].to_vec())?;
+    user.model.nodes.retain(|other| *other != node);
+
+    user.script.run(format!("skein node drain {node} --move-volumes --timeout 10m"));
+    user.script.push(Action::Fault(format!("remove {node}")));
     Some(())
 }

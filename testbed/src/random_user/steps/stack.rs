@@ -12,7 +12,7 @@ const MAX_SERVICES: usize = 3;
 const REPLICATED_SIZE: &str = "64Mi";
 
 impl User {
-    fn choose_service(&mut self, is_suitable: fn(&Service) -> bool) -> Option<String> {
+    pub(super) fn choose_service(&mut self, is_suitable: fn(&Service) -> bool) -> Option<String> {
         let suitable = self.model.services.iter().filter(|(_, service)| is_suitable(service));
         self.choose(Vec::from_iter(suitable.map(|(name, _)| name.clone())))
     }
@@ -23,7 +23,7 @@ impl User {
         format!("{letter}{}", self.model.next_number())
     }
 
-    fn write_compose_file(&mut self) {
+    pub(super) fn write_compose_file(&mut self) {
         let mut services = String::from("services:\n");
         let mut volumes = String::new();
 
@@ -51,7 +51,7 @@ impl User {
         self.script.write("compose.yaml", &format!("{services}{heading}{volumes}"));
     }
 
-    fn deploy_line(&self) -> String {
+    pub(super) fn deploy_line(&self) -> String {
         let flags = if self.setting.is_replicated {
             format!(" --replicate-volumes {REPLICATED_SIZE}")
         } else {
@@ -61,7 +61,7 @@ impl User {
     }
 
     /// Notes that each service whose tag names a good version runs what the file says.
-    fn follow_file(&mut self) {
+    pub(super) fn follow_file(&mut self) {
         for service in self.model.services.values_mut() {
             let Some(version) = self.model.tags.get(&service.tag).copied() else { continue };
 
@@ -72,7 +72,7 @@ impl User {
         }
     }
 
-    fn build_missing_images(&mut self) {
+    pub(super) fn build_missing_images(&mut self) {
         for tag in Vec::from_iter(self.model.services.values().map(|service| service.tag.clone())) {
             self.build_if_missing(&tag);
         }

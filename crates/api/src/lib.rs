@@ -26,6 +26,7 @@ pub mod errors;
 pub mod first_status;
 pub mod fitness;
 pub mod gateway;
+pub mod go_template;
 pub mod hold;
 pub mod indexes;
 pub mod ingress;

@@ -4,9 +4,14 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::Value;
+
+use crate::go_template::{self, Branch, Keyword, Part, Term};
+
 const MAX_BYTES: usize = 1 << 20;
-/// This also bounds the nesting of parentheses.
+/// Each word may have a value of that size.
 const MAX_WORDS: usize = 64;
+const FIELD_HINT: &str = "use a field such as .Service.Name, .Node.Hostname or .Task.Slot";
 
 /// What a template can refer to.
 #[derive(Clone, Copy)]
@@ -31,28 +36,12 @@ pub enum Source {
     Config,
 }
 
+/// What a term evaluates to.
 #[derive(Clone, PartialEq)]
-enum Term {
+enum Datum {
     Text(String),
     Bool(bool),
     Labels,
-}
-
-#[derive(PartialEq)]
-enum Word<'a> {
-    Name(&'a str),
-    Text(String),
-    Open,
-    Close,
-    Pipe,
-}
-
-/// The state of an open `if`.
-#[derive(Clone, Copy, PartialEq)]
-enum Branch {
-    Searching,
-    Taken,
-    Finished,
 }
 
 /// Whether a text refers to Swarm's values. Programs have templates of their own, which must stay as they are.
@@ -66,102 +55,71 @@ impl Values<'_> {
     /// An error is a message for the user.
     pub fn expand(&self, text: &str) -> Result<String, String> {
         let mut output = String::new();
-        let mut branches = Vec::new();
-        let mut rest = text;
+        self.write(&go_template::parse(text, MAX_WORDS)?, true, &mut output)?;
 
-        while let Some((before, after)) = rest.split_once("{{") {
-            let (action, after) = after.split_at(action_length(after).ok_or("a '{{' has no '}}'")?);
-            let (before, action) =
-                action.strip_prefix("- ").map_or((before, action), |action| (before.trim_end(), action));
-            let (action, after) = action
-                .strip_suffix(" -")
-                .map_or((action, &after[2..]), |action| (action, after[2..].trim_start()));
+        Ok(output)
+    }
 
-            let is_shown = branches.last().is_none_or(|branch| *branch == Branch::Taken);
-            let result = self.perform(action.trim(), &mut branches)?;
+    fn write(&self, parts: &[Part], is_shown: bool, output: &mut String) -> Result<(), String> {
+        for part in parts {
+            let text = match part {
+                Part::Text(text) => text,
+                Part::Output(term) => &self.print(&self.evaluate(term)?),
+                Part::Block { branches, otherwise } => {
+                    self.write_block(branches, otherwise, is_shown, output)?;
+                    continue;
+                }
+            };
+
             if is_shown {
-                output = limited(output + before + &result)?;
+                *output = limited(std::mem::take(output) + text)?;
             }
-            rest = after;
         }
 
-        if !branches.is_empty() {
-            return Err("an {{if}} has no {{end}}".into());
-        }
-        limited(output + rest)
+        Ok(())
     }
 
-    /// Returns what the action prints.
-    fn perform(&self, action: &str, branches: &mut Vec<Branch>) -> Result<String, String> {
-        if action.starts_with("/*") {
-            return Ok(String::new());
-        }
-
-        let words = words(action)?;
-        let (branch, condition) = match &words[..] {
-            [Word::Name("end")] => {
-                return branches.pop().map(|_| String::new()).ok_or("an {{end}} has no {{if}}".into());
-            }
-            [Word::Name("if"), condition @ ..] => {
-                let is_shown = branches.last().is_none_or(|branch| *branch == Branch::Taken);
-                (Some(if is_shown { Branch::Searching } else { Branch::Finished }), self.evaluate(condition)?)
-            }
-            [Word::Name("else"), Word::Name("if"), condition @ ..] => {
-                (branches.pop(), self.evaluate(condition)?)
-            }
-            [Word::Name("else")] => (branches.pop(), Term::Bool(true)),
-            words => return self.evaluate(words).map(|term| self.print(&term)),
-        };
-
-        branches.push(match branch.ok_or("an {{else}} has no {{if}}")? {
-            Branch::Searching if condition.is_true() => Branch::Taken,
-            Branch::Searching => Branch::Searching,
-            Branch::Taken | Branch::Finished => Branch::Finished,
-        });
-        Ok(String::new())
-    }
-
-    fn evaluate(&self, words: &[Word<'_>]) -> Result<Term, String> {
-        self.pipeline(&mut words.iter(), None)
-    }
-
-    fn pipeline(
+    fn write_block(
         &self,
-        words: &mut std::slice::Iter<'_, Word<'_>>,
-        end: Option<&Word<'_>>,
-    ) -> Result<Term, String> {
-        let mut piped = None;
-        let mut function = None;
-        let mut arguments = Vec::new();
+        branches: &[Branch],
+        otherwise: &[Part],
+        is_shown: bool,
+        output: &mut String,
+    ) -> Result<(), String> {
+        let mut is_undecided = is_shown;
 
-        loop {
-            match words.next() {
-                Some(Word::Name(name)) if name.starts_with('.') => arguments.push(self.field(name)?),
-                Some(Word::Name(name)) if function.is_none() && arguments.is_empty() => {
-                    function = Some(*name)
-                }
-                Some(Word::Name(name)) => {
-                    return Err(format!("unexpected {name}: put text and numbers in quotes"));
-                }
-                Some(Word::Text(text)) => arguments.push(Term::Text(text.clone())),
-                Some(Word::Open) => arguments.push(self.pipeline(words, Some(&Word::Close))?),
-                word => {
-                    arguments.extend(piped.take());
-                    let result = self.call(function.take(), &std::mem::take(&mut arguments))?;
-                    match word {
-                        Some(Word::Pipe) => piped = Some(result),
-                        _ if word == end => return Ok(result),
-                        _ => return Err("the parentheses do not match".into()),
-                    }
-                }
+        for Branch { keyword, names, term, body } in branches {
+            if *keyword != Keyword::If || !names.is_empty() {
+                return Err("range, with and variables are not supported: use if".into());
+            }
+
+            let is_taken = self.evaluate(term)?.is_true() && is_undecided;
+            self.write(body, is_taken, output)?;
+            is_undecided &= !is_taken;
+        }
+
+        self.write(otherwise, is_undecided, output)
+    }
+
+    fn evaluate(&self, term: &Term) -> Result<Datum, String> {
+        match term {
+            Term::Literal(Value::String(text)) => Ok(Datum::Text(text.clone())),
+            Term::Literal(other) => Err(format!("unexpected {other}: put text and numbers in quotes")),
+            Term::Field(base, path) if **base == Term::Variable(String::new()) => {
+                self.field(&format!(".{}", path.join(".")))
+            }
+            Term::Field(..) | Term::Variable(_) => Err(format!("a value is unknown: {FIELD_HINT}")),
+            Term::Call(function, terms) => {
+                let arguments: Result<Vec<_>, _> = terms.iter().map(|term| self.evaluate(term)).collect();
+                self.call(function, &arguments?)
             }
         }
     }
 
-    fn field(&self, name: &str) -> Result<Term, String> {
-        Ok(Term::Text(match name {
+    fn field(&self, name: &str) -> Result<Datum, String> {
+        Ok(Datum::Text(match name {
             ".Service.Name" | ".Service.ID" => self.service.into(),
-            ".Service.Labels" => return Ok(Term::Labels),
+            ".Service.Labels" => return Ok(Datum::Labels),
             ".Node.Hostname" | ".Node.ID" => self.node.into(),
             ".Node.Platform.Architecture" => self.architecture.into(),
             ".Node.Platform.OS" => "linux".into(),
@@ -170,21 +128,12 @@ impl Values<'_> {
             ".Task.Slot" => self.slot.into(),
             _ => {
                 let label = name.strip_prefix(".Service.Labels.").and_then(|key| self.labels.get(key));
-                label.cloned().ok_or_else(|| {
-                    format!(
-                        "{name} is unknown: use a field such as .Service.Name, .Node.Hostname or .Task.Slot"
-                    )
-                })?
+                label.cloned().ok_or_else(|| format!("{name} is unknown: {FIELD_HINT}"))?
             }
         }))
     }
 
-    fn call(&self, function: Option<&str>, arguments: &[Term]) -> Result<Term, String> {
-        let Some(function) = function else {
-            let [only] = arguments else { return Err("expected one value, or a function".into()) };
-            return Ok(only.clone());
-        };
-
+    fn call(&self, function: &str, arguments: &[Datum]) -> Result<Datum, String> {
         let look_up = |source, name: &str| {
             let lookup = self.lookup.ok_or_else(|| format!("only secrets and configs can use {function}"))?;
             lookup(source, name)
@@ -192,21 +141,23 @@ impl Values<'_> {
         };
 
         Ok(match (function, arguments) {
-            ("index", [Term::Labels, Term::Text(key)]) => {
-                Term::Text(self.labels.get(key).cloned().unwrap_or_default())
+            ("index", [Datum::Labels, Datum::Text(key)]) => {
+                Datum::Text(self.labels.get(key).cloned().unwrap_or_default())
             }
-            ("env", [Term::Text(name)]) => Term::Text(look_up(Source::Variable, name)?),
-            ("secret", [Term::Text(name)]) => Term::Text(look_up(Source::Secret, name)?),
-            ("config", [Term::Text(name)]) => Term::Text(look_up(Source::Config, name)?),
-            ("eq", [first, others @ ..]) if !others.is_empty() => Term::Bool(others.contains(first)),
-            ("ne", [first, second]) => Term::Bool(first != second),
-            ("not", [only]) => Term::Bool(!only.is_true()),
+            ("env", [Datum::Text(name)]) => Datum::Text(look_up(Source::Variable, name)?),
+            ("secret", [Datum::Text(name)]) => Datum::Text(look_up(Source::Secret, name)?),
+            ("config", [Datum::Text(name)]) => Datum::Text(look_up(Source::Config, name)?),
+            ("eq", [first, others @ ..]) if !others.is_empty() => Datum::Bool(others.contains(first)),
+            ("ne", [first, second]) => Datum::Bool(first != second),
+            ("not", [only]) => Datum::Bool(!only.is_true()),
             ("and", [others @ .., last]) => {
-                others.iter().find(|term| !term.is_true()).unwrap_or(last).clone()
+                others.iter().find(|datum| !datum.is_true()).unwrap_or(last).clone()
             }
-            ("or", [others @ .., last]) => others.iter().find(|term| term.is_true()).unwrap_or(last).clone(),
-            ("print", terms) => Term::Text(limited(terms.iter().map(|term| self.print(term)).collect())?),
-            ("printf", [Term::Text(format), terms @ ..]) => Term::Text(self.format(format, terms)?),
+            ("or", [others @ .., last]) => {
+                others.iter().find(|datum| datum.is_true()).unwrap_or(last).clone()
+            }
+            ("print", data) => Datum::Text(limited(data.iter().map(|datum| self.print(datum)).collect())?),
+            ("printf", [Datum::Text(format), data @ ..]) => Datum::Text(self.format(format, data)?),
             _ => {
                 return Err(format!(
                     "{function} is not supported, or not with these arguments: use if, index, eq, ne, not, and, or, print, printf, env, secret or config"
@@ -215,23 +166,23 @@ impl Values<'_> {
         })
     }
 
-    fn format(&self, format: &str, terms: &[Term]) -> Result<String, String> {
+    fn format(&self, format: &str, data: &[Datum]) -> Result<String, String> {
         let format = format.replace("%v", "%s");
-        if format.matches('%').count() != terms.len() || format.matches("%s").count() != terms.len() {
+        if format.matches('%').count() != data.len() || format.matches("%s").count() != data.len() {
             return Err("printf needs one %s or %v for each argument, and supports no other verb".into());
         }
 
-        let mut texts = terms.iter().map(|term| self.print(term));
+        let mut texts = data.iter().map(|datum| self.print(datum));
         limited(
             format.split("%s").flat_map(|part| [part.to_owned(), texts.next().unwrap_or_default()]).collect(),
         )
     }
 
-    fn print(&self, term: &Term) -> String {
-        match term {
-            Term::Text(text) => text.clone(),
-            Term::Bool(value) => value.to_string(),
-            Term::Labels => {
+    fn print(&self, datum: &Datum) -> String {
+        match datum {
+            Datum::Text(text) => text.clone(),
+            Datum::Bool(value) => value.to_string(),
+            Datum::Labels => {
                 let pairs: Vec<String> =
                     self.labels.iter().map(|(key, value)| format!("{key}:{value}")).collect();
                 format!("map[{}]", pairs.join(" "))
@@ -240,83 +191,18 @@ impl Values<'_> {
     }
 }
 
-impl Term {
+impl Datum {
     fn is_true(&self) -> bool {
         match self {
-            Term::Text(text) => !text.is_empty(),
-            Term::Bool(value) => *value,
-            Term::Labels => true,
+            Datum::Text(text) => !text.is_empty(),
+            Datum::Bool(value) => *value,
+            Datum::Labels => true,
         }
     }
 }
 
 fn limited(text: String) -> Result<String, String> {
     if text.len() > MAX_BYTES { Err("the result is larger than 1 MiB".into()) } else { Ok(text) }
-}
-
-/// The position of the first `}}` outside strings and comments.
-fn action_length(text: &str) -> Option<usize> {
-    let mut rest = text;
-    while !rest.starts_with("}}") {
-        rest = match rest.chars().next()? {
-            '"' | '`' => split_string(rest)?.1,
-            '/' if rest.starts_with("/*") => rest.split_once("*/")?.1,
-            other => &rest[other.len_utf8()..],
-        };
-    }
-
-    Some(text.len() - rest.len())
-}
-
-/// The value of the quoted string with which a text begins, and what follows it.
-fn split_string(text: &str) -> Option<(String, &str)> {
-    let mut characters = text.chars();
-    let quote = characters.next()?;
-
-    let mut value = String::new();
-    loop {
-        match characters.next()? {
-            character if character == quote => return Some((value, characters.as_str())),
-            '\\' if quote == '"' => value.push(match characters.next()? {
-                'n' => '\n',
-                't' => '\t',
-                other @ ('"' | '\\') => other,
-                _ => return None,
-            }),
-            character => value.push(character),
-        }
-    }
-}
-
-fn words(action: &str) -> Result<Vec<Word<'_>>, String> {
-    let mut words = Vec::new();
-    let mut rest = action.trim_start();
-
-    while let Some(first) = rest.chars().next() {
-        if words.len() == MAX_WORDS {
-            return Err(format!("an action has more than {MAX_WORDS} words"));
-        }
-
-        let (word, after) = match first {
-            '(' => (Word::Open, &rest[1..]),
-            ')' => (Word::Close, &rest[1..]),
-            '|' => (Word::Pipe, &rest[1..]),
-            '"' | '`' => {
-                let (text, after) = split_string(rest).ok_or("a string has no end")?;
-                (Word::Text(text), after)
-            }
-            _ => {
-                let length =
-                    rest.find(|c: char| c.is_whitespace() || "()|".contains(c)).unwrap_or(rest.len());
-                (Word::Name(&rest[..length]), &rest[length..])
-            }
-        };
-
-        words.push(word);
-        rest = after.trim_start();
-    }
-
-    Ok(words)
 }
 
 #[cfg(test)]

@@ -2,14 +2,14 @@
 //!
 //! Supports fields, `range`, `if`, `with` and the common functions. Anything else causes an error that names it.
 
-mod syntax;
-
 use std::collections::BTreeMap;
 
+use api::go_template::{self, Branch, Keyword, Part, Term};
 use serde_json::{Value, json};
 
 use crate::commands::CommandError;
-use syntax::{Part, Term};
+
+const MAX_WORDS: usize = 500;
 
 /// A parsed template.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,9 +18,8 @@ pub struct Template(Vec<Part>);
 type Variables<'a> = BTreeMap<&'a str, &'a Value>;
 
 impl Template {
-    /// `\t` and `\n` are unescaped, because a shell passes them literally in quotes.
     pub fn parse(text: &str) -> Result<Template, CommandError> {
-        syntax::parse(text)
+        go_template::parse(text, MAX_WORDS)
             .map(Template)
             .map_err(|reason| CommandError::Failed(format!("--format {text:?}: {reason}")))
     }
@@ -34,17 +33,27 @@ impl Template {
     /// The header line of a table, derived from the field names.
     pub fn titles(&self) -> String {
         let title = |part: &Part| match part {
-            Part::Text(text) => text.clone(),
-            Part::Output(term) | Part::Block { term, .. } => title(term),
+            Part::Text(text) => unescaped(text),
+            Part::Output(term) => title(term),
+            Part::Block { branches, .. } => {
+                branches.first().map(|branch| title(&branch.term)).unwrap_or_default()
+            }
         };
         self.0.iter().map(title).collect()
     }
 }
 
+/// A shell passes `\t` and `\n` literally in quotes.
+fn unescaped(text: &str) -> String {
+    text.replace("\\t", "\t").replace("\\n", "\n")
+}
+
 fn title(term: &Term) -> String {
     match term {
-        Term::Field(_, name) if name == "ID" => "IMAGE ID".into(),
-        Term::Field(_, name) => column_title(name),
+        Term::Field(_, path) => match path.last().map_or("", String::as_str) {
+            "ID" => "IMAGE ID".into(),
+            name => column_title(name),
+        },
         Term::Call(_, terms) => terms.iter().map(title).collect(),
         _ => String::new(),
     }
@@ -65,32 +74,42 @@ fn column_title(name: &str) -> String {
 
 fn render_parts(parts: &[Part], variables: &Variables<'_>) -> Result<String, String> {
     let texts = parts.iter().map(|part| match part {
-        Part::Text(text) => Ok(text.clone()),
+        Part::Text(text) => Ok(unescaped(text)),
         Part::Output(term) => Ok(format_value(&evaluate(term, variables)?)),
-        Part::Block { word, names, term, body, other } => {
-            let render_body = |key: Value, item: &Value| {
-                let mut scope = variables.clone();
-                scope.extend(names.iter().rev().map(String::as_str).zip([item, &key]));
-                if word != "if" {
-                    scope.insert("", item);
+        Part::Block { branches, otherwise } => {
+            for branch in branches {
+                let value = evaluate(&branch.term, variables)?;
+                if is_true(&value) {
+                    return render_branch(branch, &value, variables);
                 }
-                render_parts(body, &scope)
-            };
-
-            match (word.as_str(), evaluate(term, variables)?) {
-                (_, value) if !is_true(&value) => render_parts(other, variables),
-                ("range", Value::Array(items)) => {
-                    items.iter().enumerate().map(|(index, item)| render_body(json!(index), item)).collect()
-                }
-                ("range", Value::Object(fields)) => {
-                    fields.iter().map(|(key, item)| render_body(json!(key), item)).collect()
-                }
-                (_, value) => render_body(Value::Null, &value),
             }
+
+            render_parts(otherwise, variables)
         }
     });
 
     texts.collect()
+}
+
+fn render_branch(branch: &Branch, value: &Value, variables: &Variables<'_>) -> Result<String, String> {
+    let render_body = |key: Value, item: &Value| {
+        let mut scope = variables.clone();
+        scope.extend(branch.names.iter().rev().map(String::as_str).zip([item, &key]));
+        if branch.keyword != Keyword::If {
+            scope.insert("", item);
+        }
+        render_parts(&branch.body, &scope)
+    };
+
+    match (branch.keyword, value) {
+        (Keyword::Range, Value::Array(items)) => {
+            items.iter().enumerate().map(|(index, item)| render_body(json!(index), item)).collect()
+        }
+        (Keyword::Range, Value::Object(fields)) => {
+            fields.iter().map(|(key, item)| render_body(json!(key), item)).collect()
+        }
+        _ => render_body(Value::Null, value),
+    }
 }
 
 fn is_true(value: &Value) -> bool {
@@ -103,7 +122,10 @@ fn evaluate(term: &Term, variables: &Variables<'_>) -> Result<Value, String> {
         Term::Variable(name) => {
             variables.get(name.as_str()).copied().cloned().ok_or_else(|| format!("undefined variable {name}"))
         }
-        Term::Field(parent, name) => find_field(&evaluate(parent, variables)?, name).cloned(),
+        Term::Field(parent, path) => {
+            let parent = evaluate(parent, variables)?;
+            path.iter().try_fold(&parent, |value, name| find_field(value, name)).cloned()
+        }
         Term::Call(name, terms) => {
             call(name, &terms.iter().map(|term| evaluate(term, variables)).collect::<Result<Vec<_>, _>>()?)
         }
@@ -189,6 +211,7 @@ mod tests {
                 "0=A:15 1=B:25 ",
             ),
             (r#"{{join (index . "Config").Env "\" |"}}{{if eq .Size 4}}y{{else}}n{{end}}"#, "A=bn"),
+            ("{{/* c */}}{{if eq .Size 4}}a{{else if eq .Id `sha256:1`}}b{{else}}c{{end}}", "b"),
             ("plain", "plain"),
         ] {
             assert_eq!(Template::parse(template).unwrap().render(&image).unwrap(), text, "{template}");

@@ -2,8 +2,8 @@
 
 use api::skein_v1::copies::{State, describe_problem};
 use api::skein_v1::{
-    BackupHealth, BackupResult, CREDENTIAL_KIND, CheckResult, ClusterPart, Diagnosis, ExpiringCredential,
-    Health, ObjectRef, RebootRun, RebootState, StoreSize,
+    BackupHealth, BackupResult, CREDENTIAL_KIND, CheckResult, ClusterPart, ClusterReason, Diagnosis,
+    ExpiringCredential, Health, ObjectRef, RebootRun, RebootState, StoreSize,
 };
 
 use crate::finding::{Cause, Finding, listed};
@@ -38,9 +38,9 @@ pub fn credentials(reader: &Reader<'_>) -> Vec<Diagnosis> {
     let entry = |ExpiringCredential { id, expired, note }: &ExpiringCredential| {
         let message = format!("The {note}");
         let finding = if *expired {
-            Finding::new("expired", [Cause::failing("CredentialExpired", &message)])
+            Finding::new("expired", [Cause::failing(ClusterReason::CredentialExpired, &message)])
         } else {
-            Finding::new("expires soon", [Cause::degraded("CredentialExpiring", &message)])
+            Finding::new("expires soon", [Cause::degraded(ClusterReason::CredentialExpiring, &message)])
         };
 
         finding.into_entry(ObjectRef {
@@ -56,7 +56,7 @@ pub fn credentials(reader: &Reader<'_>) -> Vec<Diagnosis> {
 /// Every caller learns of it, because it puts all other answers in doubt.
 fn lost_quorum(reader: &Reader<'_>) -> Finding {
     let advice = reader.cluster().and_then(|facts| facts.quorum_advice.as_deref());
-    let cause = Cause::failing("NoQuorum", NO_QUORUM)
+    let cause = Cause::failing(ClusterReason::NoQuorum, NO_QUORUM)
         .remedy(advice.unwrap_or("Ask an administrator, or see 'skein cluster status'"));
 
     Finding::new("lost", [cause])
@@ -69,14 +69,16 @@ fn voters(reader: &Reader<'_>, facts: &ClusterFacts) -> Finding {
 
     if let Some(first) = facts.missing_voters.first() {
         let message = format!("Only {summary}. Missing: {}", listed(&facts.missing_voters));
-        let cause = Cause::degraded("VotersMissing", &message)
+        let cause = Cause::degraded(ClusterReason::VotersMissing, &message)
             .remedy("Start the missing voter, or add a node to replace it");
         causes.push(nodes::blamed_on(reader, first, cause));
     }
 
     if facts.has_witness && facts.worker_count < 2 {
         let message = "The cluster has a witness, but no second node that can take over its pods";
-        causes.push(Cause::degraded("WitnessWithoutStandby", message).remedy("Join an ordinary node"));
+        causes.push(
+            Cause::degraded(ClusterReason::WitnessWithoutStandby, message).remedy("Join an ordinary node"),
+        );
     }
 
     Finding::new(summary, causes)
@@ -89,10 +91,13 @@ fn store(size: &StoreSize) -> Finding {
 
     let cause = match percent {
         0..STORE_NEARLY_FULL_PERCENT => None,
-        STORE_NEARLY_FULL_PERCENT..STORE_FULL_PERCENT => Some(Cause::degraded("StoreNearlyFull", &state)),
-        STORE_FULL_PERCENT.. => {
-            Some(Cause::failing("StoreLimitReached", &format!("{state}, so creating more fails")))
+        STORE_NEARLY_FULL_PERCENT..STORE_FULL_PERCENT => {
+            Some(Cause::degraded(ClusterReason::StoreNearlyFull, &state))
         }
+        STORE_FULL_PERCENT.. => Some(Cause::failing(
+            ClusterReason::StoreLimitReached,
+            &format!("{state}, so creating more fails"),
+        )),
     };
 
     let remedy = "Delete large or numerous objects, such as old Helm releases, ConfigMaps and finished Jobs";
@@ -101,7 +106,9 @@ fn store(size: &StoreSize) -> Finding {
 
 fn keyring(facts: &ClusterFacts) -> Finding {
     match &facts.keyring_failure {
-        Some(failure) => Finding::new("unavailable", [Cause::failing("KeyringUnavailable", failure)]),
+        Some(failure) => {
+            Finding::new("unavailable", [Cause::failing(ClusterReason::KeyringUnavailable, failure)])
+        }
         None => Finding::healthy("the leader can open it"),
     }
 }
@@ -111,32 +118,38 @@ fn failover(reader: &Reader<'_>, facts: &ClusterFacts) -> Finding {
         return Finding::healthy("active");
     }
 
-    let cause =
-        Cause::failing("EvictionPaused", "Too many nodes failed at once, so their pods are not replaced")
-            .remedy("Start the nodes. If they are really down, run 'skein node confirm-dead'");
+    let cause = Cause::failing(
+        ClusterReason::EvictionPaused,
+        "Too many nodes failed at once, so their pods are not replaced",
+    )
+    .remedy("Start the nodes. If they are really down, run 'skein node confirm-dead'");
     Finding::new("paused", [nodes::blamed_on_any(reader, cause)])
 }
 
 /// The errors of a run stay out: they may quote a hook's output or the repository's address.
 fn backups(health: Option<&BackupHealth>) -> Finding {
     let Some(health) = health else {
-        let cause = Cause::new(Health::Unknown, "BackupsDisabled", "No repository is configured");
+        let cause =
+            Cause::new(Health::Unknown, ClusterReason::BackupsDisabled, "No repository is configured");
         return Finding::new("off", [cause.remedy("Run 'skein backup configure'")]);
     };
 
     if health.is_repository_missing {
-        let cause =
-            Cause::failing("BackupRepositoryMissing", "The repository's directory or its node is gone");
+        let cause = Cause::failing(
+            ClusterReason::BackupRepositoryMissing,
+            "The repository's directory or its node is gone",
+        );
         return Finding::new("the repository is missing", [cause.remedy("See 'skein backup status'")]);
     }
 
     let mut finding = last_backup(health);
     let cause = match health.check_result {
-        Some(CheckResult::Damaged) => {
-            Cause::failing("BackupRepositoryDamaged", "The repository is damaged, so backups may not restore")
-        }
+        Some(CheckResult::Damaged) => Cause::failing(
+            ClusterReason::BackupRepositoryDamaged,
+            "The repository is damaged, so backups may not restore",
+        ),
         Some(CheckResult::Failed) => {
-            Cause::degraded("BackupCheckFailed", "The repository could not be checked")
+            Cause::degraded(ClusterReason::BackupCheckFailed, "The repository could not be checked")
         }
         Some(CheckResult::Passed) | None => return finding,
     };
@@ -147,13 +160,13 @@ fn backups(health: Option<&BackupHealth>) -> Finding {
 
 fn last_backup(health: &BackupHealth) -> Finding {
     let cause = match health.last_result {
-        Some(BackupResult::Failed) => Cause::failing("BackupFailed", "The last backup failed"),
-        _ if health.overdue => Cause::failing("BackupOverdue", "A backup is overdue"),
+        Some(BackupResult::Failed) => Cause::failing(ClusterReason::BackupFailed, "The last backup failed"),
+        _ if health.overdue => Cause::failing(ClusterReason::BackupOverdue, "A backup is overdue"),
         Some(BackupResult::Partial) => {
-            Cause::degraded("BackupPartial", "The last backup lacks some volumes or images")
+            Cause::degraded(ClusterReason::BackupPartial, "The last backup lacks some volumes or images")
         }
         Some(BackupResult::Complete) => return Finding::healthy("the last backup is complete"),
-        None => Cause::new(Health::Unknown, "NoBackupYet", "No backup has been made yet"),
+        None => Cause::new(Health::Unknown, ClusterReason::NoBackupYet, "No backup has been made yet"),
     };
 
     Finding::new("no complete backup", [cause.remedy("See 'skein backup status'")])
@@ -166,15 +179,18 @@ fn images(reader: &Reader<'_>, facts: &ClusterFacts) -> Finding {
     let mut causes = Vec::new();
 
     if let Some(message) = describe(&images.lost, State::Lost) {
-        causes.push(Cause::failing("ImagesLost", &message));
+        causes.push(Cause::failing(ClusterReason::ImagesLost, &message));
     }
     if let Some(message) = describe(&images.unavailable, State::Unavailable) {
-        causes.push(nodes::blamed_on_any(reader, Cause::failing("ImagesUnavailable", &message)));
+        causes.push(nodes::blamed_on_any(reader, Cause::failing(ClusterReason::ImagesUnavailable, &message)));
     }
     if let Some(message) = describe(&images.under_replicated, State::UnderReplicated) {
         // Every new image has one copy for a while.
         let health = if reader.unready_nodes().is_empty() { Health::Progressing } else { Health::Degraded };
-        causes.push(nodes::blamed_on_any(reader, Cause::new(health, "ImagesUnderReplicated", &message)));
+        causes.push(nodes::blamed_on_any(
+            reader,
+            Cause::new(health, ClusterReason::ImagesUnderReplicated, &message),
+        ));
     }
 
     Finding::new(if causes.is_empty() { "all have enough copies" } else { "some lack copies" }, causes)
@@ -190,7 +206,7 @@ fn reboots(run: Option<&RebootRun>) -> Finding {
             let message = format!("The reboots have stopped while {} {}", current.step, current.node);
             let remedy =
                 "See 'skein node reboot --status'. Then start another run, or dismiss this one with --cancel";
-            Finding::new("stopped", [Cause::failing("RebootFailed", &message).remedy(remedy)])
+            Finding::new("stopped", [Cause::failing(ClusterReason::RebootFailed, &message).remedy(remedy)])
         }
         Some((RebootState::Succeeded | RebootState::Cancelled, _)) | None => {
             Finding::healthy("none is in progress")
@@ -204,7 +220,7 @@ fn notifications(reader: &Reader<'_>) -> Option<Finding> {
         let message =
             format!("The receiver {name} has accepted no message since {}: {}", failure.since, failure.error);
         let remedy = "Repair it, or change it with 'skein notifications add --replace'";
-        causes.push(Cause::degraded("ReceiverFails", &message).remedy(remedy));
+        causes.push(Cause::degraded(ClusterReason::ReceiverFails, &message).remedy(remedy));
     }
 
     Some(Finding::new(if causes.is_empty() { "no delivery fails" } else { "deliveries fail" }, causes))

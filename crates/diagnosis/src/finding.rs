@@ -18,20 +18,26 @@ const MAX_TEXT_CHARACTERS: usize = 1_000;
 pub struct Cause(RootCause);
 
 impl Cause {
-    pub fn new(health: Health, reason: &str, message: &str) -> Cause {
+    pub fn new(health: Health, reason: impl AsRef<str>, message: &str) -> Cause {
         let message = sentence(message);
-        Cause(RootCause { reason: truncated(reason), health, message, count: 1, ..RootCause::default() })
+        Cause(RootCause {
+            reason: truncated(reason.as_ref()),
+            health,
+            message,
+            count: 1,
+            ..RootCause::default()
+        })
     }
 
-    pub fn failing(reason: &str, message: &str) -> Cause {
+    pub fn failing(reason: impl AsRef<str>, message: &str) -> Cause {
         Cause::new(Health::Failing, reason, message)
     }
 
-    pub fn degraded(reason: &str, message: &str) -> Cause {
+    pub fn degraded(reason: impl AsRef<str>, message: &str) -> Cause {
         Cause::new(Health::Degraded, reason, message)
     }
 
-    pub fn progressing(reason: &str, message: &str) -> Cause {
+    pub fn progressing(reason: impl AsRef<str>, message: &str) -> Cause {
         Cause::new(Health::Progressing, reason, message)
     }
 

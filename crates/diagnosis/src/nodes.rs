@@ -1,5 +1,6 @@
 //! Explains a node by its conditions.
 
+use api::skein_v1::ClusterReason;
 use api::typed::ConditionStatus::{False, True, Unknown};
 use api::typed::Node;
 use api::{Object, node_warnings};
@@ -42,9 +43,15 @@ const PROBLEMS: [(&str, &str); 15] = [
     ),
     ("StoreDiskLow", "Enlarge that disk, or remove old stores and other files from it"),
     (DISK_HANGS, DISK_HANGS_REMEDY),
-    ("ClockSuspect", "Set the node's clock, and turn on NTP"),
-    ("NetworkBlocked", "Run 'skein doctor', which prints the command that allows the traffic"),
-    ("PeersUnreachable", "Repair the route or the firewall between the nodes: see 'skein doctor'"),
+    (ClusterReason::ClockSuspect.name(), "Set the node's clock, and turn on NTP"),
+    (
+        ClusterReason::NetworkBlocked.name(),
+        "Run 'skein doctor', which prints the command that allows the traffic",
+    ),
+    (
+        ClusterReason::PeersUnreachable.name(),
+        "Repair the route or the firewall between the nodes: see 'skein doctor'",
+    ),
     ("NetworkUnavailable", "See 'skein net check'"),
     ("RegistryLoginsInvalid", "Correct or remove the file. 'skein doctor' checks all logins"),
     (
@@ -65,7 +72,7 @@ pub fn examine(reader: &Reader<'_>, node: &Object) -> Finding {
             if let Some(entry) = condition(node, problem, True) {
                 let message = format!("Node {name} reports {problem}: {}", entry.message());
                 let cause = Cause::degraded(problem, &message).remedy(remedy);
-                causes.push(if problem == "PeersUnreachable" {
+                causes.push(if problem == ClusterReason::PeersUnreachable.name() {
                     blamed_on_peers(reader, node, cause)
                 } else {
                     cause
@@ -197,7 +204,7 @@ fn outage(reader: &Reader<'_>, node: &Object) -> Option<Cause> {
             format!("Start the agent on {name}: 'systemctl start skein'. If it runs, open {MESH_PORT}"),
         ),
         _ if api::fitness::Cause::of(node).is_some() => {
-            ("NodeUnfit", format!("'skein doctor' checks {name} in detail"))
+            (ClusterReason::NodeUnfit.name(), format!("'skein doctor' checks {name} in detail"))
         }
         _ => ("NodeNotReady", format!("Check 'systemctl status skein' on {name}")),
     };

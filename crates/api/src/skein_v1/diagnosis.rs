@@ -1,5 +1,7 @@
 //! What is wrong with an object, and why.
 
+mod cluster_reason;
+
 use serde::{Deserialize, Serialize};
 
 use crate::Kind;
@@ -8,6 +10,7 @@ use crate::typed::{
     CronJob, DaemonSet, Deployment, Ingress, Job, PersistentVolumeClaim, Pod, ReplicaSet,
     ReplicationController, Service, StatefulSet,
 };
+pub use cluster_reason::ClusterReason;
 
 /// The `kind` of the entries about the cluster as a whole. Their names are those of [`ClusterPart`].
 pub const CLUSTER_KIND: &str = "Cluster";

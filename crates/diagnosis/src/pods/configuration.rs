@@ -110,7 +110,7 @@ fn missing_input(reader: &Reader<'_>, namespace: &str, container: &str, input: &
 
     let Some(key) = key else {
         return Cause::failing(
-            &format!("Missing{}", kind.kind),
+            format!("Missing{}", kind.kind),
             &format!("{title} does not exist, and {container} needs it"),
         )
         .remedy(&format!(
@@ -126,7 +126,7 @@ fn missing_input(reader: &Reader<'_>, namespace: &str, container: &str, input: &
     let link = named_link(kind, namespace, name, &format!("has no key {key}"));
 
     Cause::failing(
-        &format!("Missing{}Key", kind.kind),
+        format!("Missing{}Key", kind.kind),
         &format!("{title} has no key \"{key}\", which {container} needs"),
     )
     .remedy(&format!("Add the key, or correct its name in the pod's spec. {hint}"))

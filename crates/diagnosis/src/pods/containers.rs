@@ -212,7 +212,7 @@ impl Subject<'_> {
             let detail = self.probe_failure(name, exit.started_at().timestamp())?;
             let message = format!("{} is restarted because its {} probe fails{detail}", self.title(), name.to_lowercase());
 
-            Some(Cause::failing(&format!("{name}ProbeFails"), &message).remedy(
+            Some(Cause::failing(format!("{name}ProbeFails"), &message).remedy(
                 "Check the probe's port, path or command. If the program starts slowly, give it a longer startupProbe (in Compose: start_period)",
             ))
         })

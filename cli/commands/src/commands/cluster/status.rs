@@ -1,6 +1,6 @@
 //! `skein cluster status`: the cluster as one node sees it, and its problems.
 
-use api::skein_v1::{Endpoint, MemberStatus, Problems};
+use api::skein_v1::{ClusterReason, Endpoint, MemberStatus, Problems};
 use serde_json::Value;
 
 use super::{ClusterStatus, api_address, encryption, node, recovery};
@@ -10,28 +10,6 @@ use crate::commands::{CommandError, Output};
 use crate::output;
 
 const MAX_PROBLEMS: usize = 10;
-/// The causes that are also in the status, which needs neither a quorum nor the right to list pods.
-const NOTED_REASONS: [&str; 19] = [
-    "NoQuorum",
-    "VotersMissing",
-    "KeyringUnavailable",
-    "EvictionPaused",
-    "BackupFailed",
-    "BackupOverdue",
-    "BackupPartial",
-    "BackupRepositoryDamaged",
-    "BackupCheckFailed",
-    "ImagesLost",
-    "ImagesUnavailable",
-    "ImagesUnderReplicated",
-    "CredentialExpiring",
-    "CredentialExpired",
-    "NodeUnfit",
-    "CannotStartPods",
-    "NetworkBlocked",
-    "PeersUnreachable",
-    "ClockSuspect",
-];
 
 pub async fn status(client: &Client, output: &Output) -> Result<(), CommandError> {
     let status = client.get(&Endpoint::ClusterStatus.path()).await?;
@@ -109,7 +87,10 @@ async fn print_problems(client: &Client) {
     let mut lines = Vec::new();
     for problem in problems {
         // The notes name an unfit node, but not the workloads that it affects.
-        let is_noted = |reason: &str| problem.object.namespace.is_empty() && NOTED_REASONS.contains(&reason);
+        let is_noted = |reason: &str| {
+            problem.object.namespace.is_empty()
+                && ClusterReason::from_name(reason).is_some_and(ClusterReason::is_noted_in_status)
+        };
 
         if let Some(cause) = report::faults(problem).find(|cause| !is_noted(&cause.reason)) {
             lines.push(output::one_line(&format!("{}: {}", problem.object.path(), cause.message)));

@@ -41,6 +41,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// How long to wait for an agent to return.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(20);
 
+const PERMISSIONS_HINT: &str =
+    "list your permissions with 'skein auth can-i --list', and ask an administrator for more";
+pub const OLDER_AGENT: &str = "the agent is older than this command: upgrade its node with 'skein upgrade FILE', or use that node's own 'skein'";
+
 /// A request failed or was refused.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
@@ -101,6 +105,11 @@ impl ClientError {
             ClientError::Api { reason, .. } => *reason,
             _ => None,
         }
+    }
+
+    /// Whether the agent lacks the endpoint. A user who lacks some permission gets 403 for that instead of 404.
+    pub fn is_unknown_endpoint(&self) -> bool {
+        self.reason() == Some(Reason::UnknownRoute)
     }
 }
 
@@ -216,7 +225,7 @@ impl Client {
         self.context()?.namespace.as_deref()
     }
 
-    /// Adds the remedy to an authentication or authorization error.
+    /// Adds the remedy to an error of authentication or authorization, or to that of an older agent.
     fn with_remedy(&self, code: u16, reason: Option<Reason>, message: String) -> String {
         match (&self.transport, code) {
             (Transport::Remote(remote), 401) if remote.context.plugin.is_some() => format!(
@@ -231,19 +240,22 @@ impl Client {
                 "{message}: the credential in the {} is invalid, expired or revoked; ask an administrator for a new kubeconfig",
                 remote.context.title
             ),
-            (Transport::Remote(_), 403)
-                if matches!(reason, Some(Reason::MissingPermission | Reason::UnknownRoute)) =>
-            {
+            (Transport::Remote(_), 403) if reason == Some(Reason::MissingPermission) => {
+                format!("{message}\n  {PERMISSIONS_HINT}")
+            }
+            (_, 403) if reason == Some(Reason::UnknownRoute) => {
                 format!(
-                    "{message}\n  list your permissions with 'skein auth can-i --list', and ask an administrator for more"
+                    "{message}\n  the agent may be older than this command. Otherwise, {PERMISSIONS_HINT}"
                 )
             }
+            (_, 404) if reason == Some(Reason::UnknownRoute) => OLDER_AGENT.into(),
             _ => message,
         }
     }
 
     /// Sends a request; the response body is still to be read. An error status is returned as an error.
     pub async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, ClientError> {
+        let is_endpoint = reasons::is_for_endpoint(&request);
         let response = match &self.transport {
             Transport::Socket(path) => send_to_socket(path, request).await?,
             Transport::Engine(path) => send_to_socket(path, request).await.map_err(engine_error)?,
@@ -271,7 +283,7 @@ impl Client {
             return Err(ClientError::Starting(message));
         }
 
-        let reason = reasons::of_response(&head, &message);
+        let reason = reasons::of_response(&head, &message, is_endpoint);
         let message = self.with_remedy(code, reason, message);
         let object = status["details"]["name"].as_str().map(String::from);
         Err(ClientError::Api { code, message, reason, object })

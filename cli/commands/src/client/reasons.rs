@@ -1,12 +1,26 @@
 //! Finds the reason of an error response. This is the only place where the command line interprets a message.
 
 use api::errors::{REASON_HEADER, Reason};
+use api::skein_v1::{Endpoint, PATH_PREFIX};
+use hyper::Request;
 use hyper::http::response::Parts;
 
-pub(super) fn of_response(head: &Parts, message: &str) -> Option<Reason> {
-    match head.headers.get(REASON_HEADER) {
-        Some(name) => Reason::from_name(name.to_str().ok()?),
-        None => from_legacy_message(head.status.as_u16(), message),
+/// Whether a request is for a route of skein's own API that this build knows.
+pub(super) fn is_for_endpoint<B>(request: &Request<B>) -> bool {
+    let route = request.uri().path().strip_prefix(PATH_PREFIX);
+    route.is_some_and(|route| Endpoint::parse(request.method(), route).is_some())
+}
+
+/// [`Reason::UnknownRoute`] means an older agent, so only the response of an endpoint gets it.
+pub(super) fn of_response(head: &Parts, message: &str, is_endpoint: bool) -> Option<Reason> {
+    let reason = match head.headers.get(REASON_HEADER) {
+        Some(name) => Reason::from_name(name.to_str().ok()?)?,
+        None => from_legacy_message(head.status.as_u16(), message)?,
+    };
+
+    match reason {
+        Reason::UnknownRoute if !is_endpoint => (head.status == 403).then_some(Reason::MissingPermission),
+        reason => Some(reason),
     }
 }
 
@@ -65,7 +79,21 @@ mod tests {
     fn the_header_overrides_the_message() {
         for (name, reason) in [("MissingPermission", Some(Reason::MissingPermission)), ("Newer", None)] {
             let response = Response::builder().status(403).header(REASON_HEADER, name).body(()).unwrap();
-            assert_eq!(of_response(&response.into_parts().0, "violates PodSecurity"), reason);
+            assert_eq!(of_response(&response.into_parts().0, "violates PodSecurity", true), reason);
+        }
+    }
+
+    #[test]
+    fn only_a_missing_endpoint_means_an_older_agent() {
+        let (head, ()) = Response::builder().status(404).body(()).unwrap().into_parts();
+
+        for (path, reason) in [
+            ("/skein/v1/problems/a%20b?logs=true", Some(Reason::UnknownRoute)),
+            ("/skein/v1/misspelled", None),
+            ("/apis/example.test/v1/widgets", None),
+        ] {
+            let is_endpoint = is_for_endpoint(&Request::get(path).body(()).unwrap());
+            assert_eq!(of_response(&head, "404 page not found", is_endpoint), reason, "{path}");
         }
     }
 }

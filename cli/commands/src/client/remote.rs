@@ -78,7 +78,7 @@ impl Connection {
         }
 
         let message = String::from_utf8_lossy(&body).trim().to_string();
-        match reasons::of_response(&head, &message) {
+        match reasons::of_response(&head, &message, false) {
             Some(Reason::NodeRemoved) => Ok(Health::Removed(message)),
             _ => Ok(Health::NotReady),
         }

@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 
-use crate::client::ClientError;
+use crate::client::{ClientError, OLDER_AGENT};
 
 const NODE_HINT: &str = "list the nodes with 'skein node ls', or use '--node any'";
 
@@ -23,7 +23,8 @@ pub enum CommandError {
     /// A flag's value that the parser cannot check. The exit code is that of an invalid command line.
     #[error("{0}")]
     InvalidValue(String),
-    #[error("the agent is older than this command: upgrade its node, or use that node's own 'skein'")]
+    /// The agent lacks an endpoint or a field.
+    #[error("{OLDER_AGENT}")]
     OlderAgent,
     #[error("{name} is not ready: {NODE_HINT}")]
     NodeNotReady { name: String },
@@ -32,11 +33,22 @@ pub enum CommandError {
     #[error("unknown kind \"{word}\"; supported kinds: {}", supported.join(", "))]
     UnknownKind { word: String, supported: Vec<String> },
     #[error(transparent)]
-    Client(#[from] ClientError),
+    Client(ClientError),
     #[error("{}: {cause}", path.display())]
     File { path: PathBuf, cause: std::io::Error },
     #[error("{0}")]
     Io(#[from] std::io::Error),
+}
+
+/// No command can then mistake a missing endpoint for a missing object.
+impl From<ClientError> for CommandError {
+    fn from(error: ClientError) -> CommandError {
+        if error.is_unknown_endpoint() && error.code() == Some(404) {
+            CommandError::OlderAgent
+        } else {
+            CommandError::Client(error)
+        }
+    }
 }
 
 /// `None` if the user lacks the permission, for a lookup that a command can do without.

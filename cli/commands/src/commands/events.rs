@@ -7,7 +7,6 @@ use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-use super::docker::containers::explain_unknown_route;
 use super::docker::template::Template;
 use super::kubernetes::get::with_rows;
 use super::kubernetes::resources;
@@ -122,8 +121,7 @@ impl Docker {
             parameters.map(|(name, value)| format!("{name}={}", escape(&value))).collect();
         let endpoint = namespace.map_or(Endpoint::AllContainerEvents, Endpoint::ContainerEvents);
         let path = endpoint.with_query(&query.join("&"));
-        let mut events =
-            Lines::new(client.stream(&path, "application/json").await.map_err(explain_unknown_route)?);
+        let mut events = Lines::new(client.stream(&path, "application/json").await?);
         while let Some(event) = events.next().await {
             let text = match &template {
                 None => line(&event),

@@ -3,7 +3,6 @@
 use std::io::{IsTerminal, stdin, stdout};
 
 use api::Kind;
-use api::errors::Reason;
 use api::needs::NEEDED_KINDS;
 use api::skein_v1::{Dependent, Endpoint, NeededBy, describe_dependents};
 
@@ -34,11 +33,7 @@ pub async fn users_of_image(client: &Client, name: &str) -> Result<Vec<Dependent
 async fn fetch(client: &Client, path: &str) -> Result<Vec<Dependent>, ClientError> {
     match client.fetch(path).await {
         Ok(NeededBy { users }) => Ok(users),
-        Err(error)
-            if matches!(error.code(), Some(403 | 404)) || error.reason() == Some(Reason::UnknownRoute) =>
-        {
-            Ok(Vec::new())
-        }
+        Err(error) if matches!(error.code(), Some(403 | 404)) => Ok(Vec::new()),
         Err(error) => Err(error),
     }
 }

@@ -10,9 +10,7 @@ use api::typed::{Namespace, Node};
 use api::{Kind, Object};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 
-use super::docker::operations::explain_unknown_route;
 use super::error::if_allowed;
 use super::kubernetes::{lookup, resources};
 use super::{CommandError, Scope, pods};
@@ -96,7 +94,7 @@ impl Why {
             (None, Some(("stack" | "stacks", name))) => self.list_stack(client, name).await?,
             // Custom kinds have this name too.
             (None, Some((CLUSTER_RESOURCE, name))) if ClusterPart::from_name(name).is_some() => {
-                self.show(fetch(client, &Endpoint::DiagnoseClusterWide(CLUSTER_RESOURCE, name).path()).await?)
+                self.show(client.fetch(&Endpoint::DiagnoseClusterWide(CLUSTER_RESOURCE, name).path()).await?)
             }
             (None, _) => self.show(self.object(client).await?),
         };
@@ -150,7 +148,7 @@ impl Why {
             ));
         };
 
-        fetch(client, &format!("{}?logs=true", diagnosis_path(kind, namespace, name))).await
+        Ok(client.fetch(&format!("{}?logs=true", diagnosis_path(kind, namespace, name))).await?)
     }
 
     async fn connection(
@@ -167,7 +165,7 @@ impl Why {
 
         let pod = pods::resolve_name(client, namespace, &word).await?;
         let path = Endpoint::DiagnoseConnection(namespace, &pod).with_query(&destination.query(namespace));
-        fetch(client, &path).await
+        Ok(client.fetch(&path).await?)
     }
 
     fn show(&self, diagnosis: Diagnosis) -> Health {
@@ -179,7 +177,7 @@ impl Why {
         let namespace = (!self.all_namespaces).then_some(self.scope.namespace.as_str());
         let endpoint = namespace.map_or(Endpoint::AllProblems, Endpoint::Problems);
 
-        let list: Problems = fetch(client, &endpoint.path()).await?;
+        let list: Problems = client.fetch(&endpoint.path()).await?;
         if let Some(namespace) = namespace
             && list.problems.is_empty()
             && !list.is_stale
@@ -216,10 +214,6 @@ impl Why {
 fn worst_health(list: &Problems) -> Health {
     let without_entries = if list.is_stale { Health::Failing } else { Health::Healthy };
     list.problems.first().map_or(without_entries, |problem| problem.health)
-}
-
-async fn fetch<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, CommandError> {
-    client.fetch(path).await.map_err(explain_unknown_route)
 }
 
 /// Replaces the list of all kinds, most of which cannot fail.

@@ -9,7 +9,7 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 
 use super::recovery;
-use crate::client::{Client, ClientError};
+use crate::client::Client;
 use crate::commands::{CommandError, Output};
 use crate::output;
 
@@ -33,13 +33,13 @@ impl Authentication {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         match self {
             Authentication::Set { file } => {
-                let request = client.put(&Endpoint::SetAuthentication.path(), &read(&file)?).await;
-                print(&request.map_err(explain_old_agent)?);
+                let status = client.put(&Endpoint::SetAuthentication.path(), &read(&file)?).await?;
+                print(&status);
             }
             Authentication::Status { output } => {
                 let path =
                     format!("{}?recent={}", Endpoint::GetAuthentication.path(), output.format.is_none());
-                let status: AuthenticationStatus = client.fetch(&path).await.map_err(explain_old_agent)?;
+                let status: AuthenticationStatus = client.fetch(&path).await?;
                 match output.format {
                     Some(output::Format::Yaml) => output::raw(&output::yaml(&status.configuration)),
                     Some(output::Format::Json) => output::raw(&output::json(&status.configuration)),
@@ -47,8 +47,8 @@ impl Authentication {
                 }
             }
             Authentication::Off => {
-                let request = client.delete(&Endpoint::DisableAuthentication.path()).await;
-                print(&request.map_err(explain_old_agent)?);
+                let status = client.delete(&Endpoint::DisableAuthentication.path()).await?;
+                print(&status);
             }
         }
 
@@ -57,21 +57,12 @@ impl Authentication {
 }
 
 async fn fetch(client: &Client) -> Result<AuthenticationStatus, CommandError> {
-    client.fetch(&Endpoint::GetAuthentication.path()).await.map_err(explain_old_agent)
+    Ok(client.fetch(&Endpoint::GetAuthentication.path()).await?)
 }
 
 /// Whether people sign in with a provider. False if that cannot be found out.
 pub(super) async fn has_provider(client: &Client) -> bool {
     fetch(client).await.is_ok_and(|status| !status.issuers.is_empty())
-}
-
-fn explain_old_agent(error: ClientError) -> CommandError {
-    match error.code() {
-        Some(404) => CommandError::Failed(
-            "the agent is too old for OpenID Connect: upgrade the cluster with 'skein upgrade FILE'".into(),
-        ),
-        _ => error.into(),
-    }
 }
 
 fn read(path: &Path) -> Result<Value, CommandError> {

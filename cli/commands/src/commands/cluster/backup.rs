@@ -194,8 +194,8 @@ impl Backup {
                 println!("{id}");
             }
             Backup::Check { all, detach } => {
-                let response = client.post(&Endpoint::CheckBackups.path(), &CheckRequest { all }).await;
-                let BackupQueued { id, .. } = response.map_err(explain_unknown_route)?;
+                let BackupQueued { id, .. } =
+                    client.post(&Endpoint::CheckBackups.path(), &CheckRequest { all }).await?;
                 if !detach {
                     return await_check(client, &id).await;
                 }
@@ -270,10 +270,6 @@ async fn wait_for(
     }
 }
 
-fn explain_unknown_route(error: ClientError) -> CommandError {
-    if error.code() == Some(404) { CommandError::OlderAgent } else { error.into() }
-}
-
 /// Returns the backup's ID.
 async fn request_backup(
     client: &Client,
@@ -285,7 +281,7 @@ async fn request_backup(
     } else {
         let claims = volumes.iter().map(|name| names::of_object(name).map_err(CommandError::Failed));
         let request = VolumeBackup { namespace, claims: claims.collect::<Result<_, _>>()? };
-        client.post(&Endpoint::BackUpVolumes.path(), &request).await.map_err(explain_unknown_route)?
+        client.post(&Endpoint::BackUpVolumes.path(), &request).await?
     };
 
     if !added.is_empty() {

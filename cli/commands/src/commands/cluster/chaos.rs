@@ -16,7 +16,7 @@ use api::skein_v1::{
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::json;
 
-use crate::client::{Client, ClientError};
+use crate::client::Client;
 use crate::commands::{CommandError, durations};
 use crate::{output, platform};
 
@@ -129,11 +129,7 @@ impl Start {
 /// Checks a request as [`start`] would, and returns its effects, one sentence each.
 pub async fn preview(client: &Client, request: &DrillRequest) -> Result<Vec<String>, CommandError> {
     let request = DrillRequest { dry_run: true, ..request.clone() };
-    Ok(client
-        .post::<DrillResponse>(&Endpoint::StartDrill.path(), &request)
-        .await
-        .map_err(explain_missing_route)?
-        .effects)
+    Ok(client.post::<DrillResponse>(&Endpoint::StartDrill.path(), &request).await?.effects)
 }
 
 /// Prints what will happen. Fails unless `yes` is set or the user agrees on a terminal.
@@ -156,8 +152,7 @@ pub fn confirm(title: &str, effects: &[String], yes: bool) -> Result<(), Command
 
 /// Starts a drill, and returns when it takes effect.
 pub async fn start(client: &Client, request: &DrillRequest) -> Result<Drill, CommandError> {
-    let DrillResponse { drill, .. } =
-        client.post(&Endpoint::StartDrill.path(), request).await.map_err(explain_missing_route)?;
+    let DrillResponse { drill, .. } = client.post(&Endpoint::StartDrill.path(), request).await?;
     tokio::time::sleep(DRILL_DELAY).await;
     Ok(drill)
 }
@@ -168,7 +163,7 @@ pub async fn list(client: &Client) -> Result<DrillStatus, CommandError> {
         output::warn("the agent on this node is not running, so only this node's drill is listed");
         return Ok(DrillStatus { enabled: true, drills: vec![drill] });
     }
-    client.fetch(&Endpoint::ListDrills.path()).await.map_err(explain_missing_route)
+    Ok(client.fetch(&Endpoint::ListDrills.path()).await?)
 }
 
 /// This machine's run directory and drill, if the client's agent does not respond.
@@ -179,16 +174,6 @@ async fn drill_without_agent(client: &Client) -> Option<(&Path, Drill)> {
     match tokio::time::timeout(AGENT_TIMEOUT, client.poll("/version")).await {
         Ok(Ok(_)) => None,
         _ => Some((run_directory, platform::current().running_drill(run_directory)?)),
-    }
-}
-
-/// An older agent does not have the routes.
-fn explain_missing_route(error: ClientError) -> CommandError {
-    match error.code() {
-        Some(404) => CommandError::Failed(
-            "drills need cluster version 5: upgrade every node with 'skein upgrade'".into(),
-        ),
-        _ => error.into(),
     }
 }
 
@@ -226,15 +211,12 @@ fn is_locked(socket: &Path) -> bool {
 
 async fn stop_through_agent(client: &Client, node: Option<&str>) -> Result<Vec<Drill>, CommandError> {
     let path = node.map_or(Endpoint::StopAllDrills, Endpoint::StopDrill).path();
-    let StoppedDrills { stopped, failures } = client.delete(&path).await.map_err(explain_missing_route)?;
+    let StoppedDrills { stopped, failures } = client.delete(&path).await?;
     if failures.is_empty() { Ok(stopped) } else { Err(CommandError::Failed(failures.join("\n"))) }
 }
 
 async fn set_enabled(client: &Client, enabled: bool) -> Result<(), CommandError> {
-    let _: DrillSettings = client
-        .put(&Endpoint::SetDrillSettings.path(), &DrillSettings { enabled })
-        .await
-        .map_err(explain_missing_route)?;
+    let _: DrillSettings = client.put(&Endpoint::SetDrillSettings.path(), &DrillSettings { enabled }).await?;
     println!("Drills are {}.", if enabled { "enabled" } else { "disabled" });
     Ok(())
 }

@@ -1,6 +1,5 @@
 //! `skein credential`: lists, renews and revokes the certificates of `skein kubeconfig` and of CertificateSigningRequests.
 
-use api::errors::Reason;
 use api::skein_v1::{
     CredentialInfo, CredentialList, Endpoint, LEGACY_CREDENTIALS, RenewedCredential, RevokedCredential,
 };
@@ -100,7 +99,7 @@ impl Credential {
                                 "credential {id} not found: list them with 'skein credential ls'"
                             )))
                         }
-                        Err(error) => failures.push(explain_old_agent(error)),
+                        Err(error) => failures.push(error.into()),
                     }
                 }
 
@@ -130,10 +129,7 @@ async fn renew(client: &Client) -> Result<(), CommandError> {
     let user = user_entry(&mut config, &context.user)
         .ok_or_else(|| content_error(format!("the user {:?} is gone: try again", context.user)))?;
 
-    let renewed: RenewedCredential = match client.post(&Endpoint::RenewCredential.path(), &json!({})).await {
-        Err(error) if error.reason() == Some(Reason::UnknownRoute) => return Err(too_old_to_renew()),
-        response => response?,
-    };
+    let renewed: RenewedCredential = client.post(&Endpoint::RenewCredential.path(), &json!({})).await?;
 
     for (field, pem) in [("client-certificate", &renewed.certificate), ("client-key", &renewed.key)] {
         user.remove(field);
@@ -151,26 +147,8 @@ fn user_entry<'a>(config: &'a mut Value, name: &str) -> Option<&'a mut serde_jso
     entry.get_mut("user")?.as_object_mut()
 }
 
-pub(super) fn too_old_to_renew() -> CommandError {
-    CommandError::Failed(
-        "the agent is too old for renewable credentials: upgrade the cluster with 'skein upgrade FILE'"
-            .into(),
-    )
-}
-
-/// Explains the response of an agent that lacks these routes.
-pub fn explain_old_agent(error: ClientError) -> CommandError {
-    match error {
-        ClientError::Api { code: 404, object: None, .. } => CommandError::Failed(
-            "the agent is too old for revocable credentials: upgrade the cluster with 'skein upgrade FILE'"
-                .into(),
-        ),
-        error => error.into(),
-    }
-}
-
 async fn list(client: &Client, path: &str, user: Option<&str>) -> Result<CredentialList, CommandError> {
-    let mut list: CredentialList = client.fetch(path).await.map_err(explain_old_agent)?;
+    let mut list: CredentialList = client.fetch(path).await?;
     list.items.retain(|credential| user.is_none_or(|user| credential.user == user));
     list.accepts_legacy &= user.is_none_or(|user| user == ADMIN_USER);
     Ok(list)

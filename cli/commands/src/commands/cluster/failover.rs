@@ -8,7 +8,7 @@ use api::skein_v1::{
 };
 use clap::Args;
 
-use crate::client::{Client, ClientError, decode, escape};
+use crate::client::{Client, decode, escape};
 use crate::commands::{CommandError, Output};
 use crate::output::{self, Format};
 
@@ -30,13 +30,7 @@ pub struct CheckFailover {
 impl CheckFailover {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
         let query: Vec<String> = self.nodes.iter().map(|node| format!("node={}", escape(node))).collect();
-        let response = match client.get(&Endpoint::Failover.with_query(&query.join("&"))).await {
-            Err(ClientError::Api { code: 404, .. }) => {
-                let message = "the agent is older than this command: run 'skein upgrade FILE'";
-                return Err(CommandError::Failed(message.into()));
-            }
-            response => response?,
-        };
+        let response = client.get(&Endpoint::Failover.with_query(&query.join("&"))).await?;
 
         let check: FailoverCheck = decode(response.clone())?;
         if !check.is_current {

@@ -9,7 +9,7 @@ use api::skein_v1::{Endpoint, NewCredential, RENEWABLE_UNTIL_FIELD};
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::{authentication, credentials};
+use super::authentication;
 use crate::client::{Client, kubeconfig};
 use crate::commands::{CommandError, durations};
 use crate::output;
@@ -117,12 +117,11 @@ impl Kubeconfig {
             ttl_seconds: self.ttl,
             renewable_seconds: self.renewable_for,
         };
-        let mut config: Value =
-            client.post(&endpoint.path(), &request).await.map_err(credentials::explain_old_agent)?;
+        let mut config: Value = client.post(&endpoint.path(), &request).await?;
 
         let renewable_until = config.as_object_mut().and_then(|fields| fields.remove(RENEWABLE_UNTIL_FIELD));
         if self.renewable_for.is_some() && renewable_until.is_none() {
-            return Err(credentials::too_old_to_renew());
+            return Err(CommandError::OlderAgent);
         }
 
         Ok(config)

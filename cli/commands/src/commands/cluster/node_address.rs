@@ -44,11 +44,7 @@ pub fn print_choice(SetupResponse { node_address, other_addresses, .. }: &SetupR
 
 pub async fn set(client: &Client, target: &str) -> Result<(), CommandError> {
     let request = SetNodeAddress { selector: (target != "auto").then(|| target.into()) };
-    let AddressOutcome { address, warning } =
-        match client.put(&Endpoint::SetNodeAddress.path(), &request).await {
-            Err(error) if error.code() == Some(404) => return Err(CommandError::OlderAgent),
-            outcome => outcome?,
-        };
+    let AddressOutcome { address, warning } = client.put(&Endpoint::SetNodeAddress.path(), &request).await?;
 
     tokio::time::sleep(RESTART_DELAY).await;
     client.wait_for_agent().await?;

@@ -136,15 +136,6 @@ pub struct Heartbeat {
 
 impl Notifications {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        match self.dispatch(client).await {
-            Err(CommandError::Client(ClientError::Api { code: 404, object: None, .. })) => {
-                Err(CommandError::OlderAgent)
-            }
-            result => result,
-        }
-    }
-
-    async fn dispatch(self, client: &Client) -> Result<(), CommandError> {
         match self {
             Notifications::Add { name, url, format, access, filter, replace } => {
                 check_name(&name)?;

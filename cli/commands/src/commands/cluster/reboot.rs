@@ -11,7 +11,6 @@ use portable::clock;
 
 use super::ClusterStatus;
 use crate::client::{self, Client};
-use crate::commands::docker::operations::explain_unknown_route;
 use crate::commands::listing::{ListFormat, print_json};
 use crate::commands::{CommandError, durations};
 use crate::output;
@@ -75,8 +74,7 @@ impl Reboot {
             return cancel(client).await;
         }
 
-        let status: RebootStatus =
-            client.fetch(&Endpoint::GetReboot.path()).await.map_err(explain_unknown_route)?;
+        let status: RebootStatus = client.fetch(&Endpoint::GetReboot.path()).await?;
         if self.wait {
             let run =
                 status.run.ok_or_else(|| CommandError::NotFound("no reboot has been started".into()))?;
@@ -98,8 +96,7 @@ impl Reboot {
             timeout_seconds: self.timeout.unwrap_or(RebootOptions::default().timeout_seconds),
         };
         let request = RebootRequest { target, options, dry_run: self.dry_run };
-        let plan: RebootPlan =
-            client.post(&Endpoint::StartReboot.path(), &request).await.map_err(explain_unknown_route)?;
+        let plan: RebootPlan = client.post(&Endpoint::StartReboot.path(), &request).await?;
         print_plan(&plan);
 
         let Some(id) = plan.id else {
@@ -231,8 +228,7 @@ fn conclude(run: &RebootRun) -> Result<(), CommandError> {
 }
 
 async fn cancel(client: &Client) -> Result<(), CommandError> {
-    let before: RebootStatus =
-        client.delete(&Endpoint::CancelReboot.path()).await.map_err(explain_unknown_route)?;
+    let before: RebootStatus = client.delete(&Endpoint::CancelReboot.path()).await?;
 
     match &before.run {
         Some(run) if let Some(NodeReboot { node, .. }) = run.ordered() => {
@@ -257,8 +253,7 @@ async fn cancel(client: &Client) -> Result<(), CommandError> {
 /// Shows the window, or sets it to these words.
 pub async fn window(client: &Client, words: &[String]) -> Result<(), CommandError> {
     if words.is_empty() {
-        let setting: RebootWindowSetting =
-            client.fetch(&Endpoint::GetRebootWindow.path()).await.map_err(explain_unknown_route)?;
+        let setting: RebootWindowSetting = client.fetch(&Endpoint::GetRebootWindow.path()).await?;
         println!("{setting}");
         return Ok(());
     }
@@ -267,8 +262,7 @@ pub async fn window(client: &Client, words: &[String]) -> Result<(), CommandErro
         .join(" ")
         .parse::<RebootWindowSetting>()
         .map_err(|error| CommandError::InvalidValue(error.to_string()))?;
-    let setting: RebootWindowSetting =
-        client.put(&Endpoint::SetRebootWindow.path(), &setting).await.map_err(explain_unknown_route)?;
+    let setting: RebootWindowSetting = client.put(&Endpoint::SetRebootWindow.path(), &setting).await?;
     let Some(window) = setting.window else {
         println!("Nodes are rebooted only on request.");
         return Ok(());

@@ -7,7 +7,7 @@ use api::skein_v1::{Endpoint, JoinToken, JoinTokenInfo};
 use clap::{Args, Subcommand};
 use sha2::{Digest, Sha256};
 
-use crate::client::{Client, ClientError};
+use crate::client::Client;
 use crate::commands::CommandError;
 use crate::commands::listing::ListOutput;
 use crate::output;
@@ -62,8 +62,7 @@ async fn create(client: &Client, no_voter: bool) -> Result<(), CommandError> {
 }
 
 async fn list(client: &Client, format: ListOutput) -> Result<(), CommandError> {
-    let tokens: Vec<JoinTokenInfo> =
-        client.fetch(&Endpoint::ListJoinTokens.path()).await.map_err(route_error)?;
+    let tokens: Vec<JoinTokenInfo> = client.fetch(&Endpoint::ListJoinTokens.path()).await?;
 
     let row = |JoinTokenInfo { id, expires, no_voter }: &JoinTokenInfo| {
         vec![id.clone(), expires.to_string(), if *no_voter { "no" } else { "yes" }.to_string()]
@@ -72,10 +71,6 @@ async fn list(client: &Client, format: ListOutput) -> Result<(), CommandError> {
     format.print(&tokens, || output::layout(&["ID", "EXPIRES", "MAY VOTE"].map(String::from), &rows));
 
     Ok(())
-}
-
-fn route_error(error: ClientError) -> CommandError {
-    if error.code() == Some(404) { CommandError::OlderAgent } else { error.into() }
 }
 
 impl Revoke {
@@ -129,7 +124,7 @@ impl Revoke {
 
 /// Prints the tokens that the request revoked, and returns their number.
 async fn revoke(client: &Client, endpoint: Endpoint<'_>) -> Result<usize, CommandError> {
-    let revoked: Vec<JoinTokenInfo> = client.delete(&endpoint.path()).await.map_err(route_error)?;
+    let revoked: Vec<JoinTokenInfo> = client.delete(&endpoint.path()).await?;
     for token in &revoked {
         println!("{} revoked", token.id);
     }

@@ -24,7 +24,6 @@ use futures_util::{StreamExt, stream};
 use hyper::Method;
 use serde_json::{Value, json};
 
-pub use super::operations::explain_unknown_route;
 use super::run::{Run, Status, StatusWatch, is_lost, select_node, status_of};
 use super::{cp, volume};
 use crate::client::{Client, ClientError, escape};
@@ -181,7 +180,7 @@ pub async fn request(client: &Client, pod: &Value, action: Action<'_>) -> Result
         Err(ClientError::Api { code: 409, message, .. }) => Err(CommandError::Failed(
             message.split_once("\": ").map_or(&*message, |(_, reason)| reason).into(),
         )),
-        response => Ok(response.map_err(explain_unknown_route)?.value),
+        response => Ok(response?.value),
     }
 }
 

@@ -65,7 +65,10 @@ impl Cp {
             };
 
         match remote.stat(remote.path).await {
-            Err(CommandError::Client(ClientError::Api { code: 404, object: None, .. })) => {}
+            Err(
+                CommandError::OlderAgent
+                | CommandError::Client(ClientError::Api { code: 404, object: None, .. }),
+            ) => {}
             // An earlier release does not know the route, for which it then requires every permission.
             Err(CommandError::Client(ClientError::Api { code: 403, reason, .. }))
                 if reason != Some(Reason::PodSecurity) && !self.needs_agent(local) => {}

@@ -1,12 +1,11 @@
 //! Requests for the agent's volume, network and prune operations, which agents of earlier releases lack.
 
-use api::errors::Reason;
 use api::skein_v1::Endpoint;
 use api::skein_v1::pruning::Pruned;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::client::{Client, ClientError, decode, escape};
+use crate::client::{Client, decode, escape};
 use crate::commands::CommandError;
 use crate::output;
 
@@ -19,10 +18,11 @@ pub async fn call_endpoint<T: DeserializeOwned>(
 ) -> Result<T, CommandError> {
     let path = endpoint.with_query(query);
     let body = body.map(|body| body.to_string().into_bytes()).unwrap_or_default();
-    let response = client
-        .request_json(endpoint.method(), &path, "application/json", body)
-        .await
-        .map_err(explain_unknown_route)?;
+    let response = match client.request_json(endpoint.method(), &path, "application/json", body).await {
+        // Some callers can do without the endpoint, also for a user who gets 403.
+        Err(error) if error.is_unknown_endpoint() => return Err(CommandError::OlderAgent),
+        response => response?,
+    };
 
     for warning in &response.warnings {
         output::warn(warning);
@@ -55,9 +55,4 @@ pub fn report_pruned<T>(
         Some(failure) => Err(CommandError::Failed(failure.message)),
         None => Ok(()),
     }
-}
-
-/// Explains the response of an agent that lacks the route.
-pub fn explain_unknown_route(error: ClientError) -> CommandError {
-    if error.reason() == Some(Reason::UnknownRoute) { CommandError::OlderAgent } else { error.into() }
 }

@@ -139,9 +139,8 @@ impl Flags {
             self.cidfile.as_ref().map(std::fs::File::create_new).transpose().map_err(cidfile_error)?;
         let body = request::to_json(&request, self).to_string().into_bytes();
         let response = client.request_json(Method::POST, &path, "application/json", body).await;
-        let response = response.inspect_err(|_| drop(self.cidfile.as_ref().map(std::fs::remove_file)));
+        let response = response.inspect_err(|_| drop(self.cidfile.as_ref().map(std::fs::remove_file)))?;
 
-        let response = response.map_err(containers::explain_unknown_route)?;
         for warning in response.warnings.iter() {
             output::warn(warning);
         }

@@ -27,12 +27,11 @@ pub async fn run(logs: &Logs, client: &Client) -> Result<(), CommandError> {
         ));
     }
 
-    let deleted_pods = match &logs.pod {
-        Some(word) => find(client, namespace, word).await,
-        None => client.fetch(&Endpoint::DeletedPods(namespace).path()).await,
+    let deleted_pods: DeletedPods = match &logs.pod {
+        Some(word) => find(client, namespace, word).await?,
+        None => client.fetch(&Endpoint::DeletedPods(namespace).path()).await?,
     };
 
-    let deleted_pods: DeletedPods = deleted_pods.map_err(explain_old_agent)?;
     if !deleted_pods.unreachable_nodes.is_empty() {
         let nodes = deleted_pods.unreachable_nodes.join(", ");
         output::warn(&format!("these nodes did not respond, and may have more logs: {nodes}"));
@@ -159,15 +158,6 @@ fn table(pods: &[DeletedPod]) -> String {
 
     let headers = ["NAME", "ID", "NODE", "REMOVED", "SIZE", "CONTAINERS"].map(String::from);
     output::layout(&headers, &pods.iter().map(row).collect::<Vec<_>>())
-}
-
-fn explain_old_agent(error: ClientError) -> CommandError {
-    match error {
-        ClientError::Api { code: 404, object: None, .. } => CommandError::Failed(
-            "the agent is older than this command, and keeps no logs of deleted pods: run 'skein upgrade FILE'".into(),
-        ),
-        error => error.into(),
-    }
 }
 
 fn id(pod: &DeletedPod) -> String {

@@ -8,7 +8,6 @@ use api::typed::{DaemonSet, Deployment, Job, PersistentVolumeClaim, Service};
 use docker_compat::stack::{STACK, check_name};
 
 use crate::client::Client;
-use crate::commands::docker::operations::explain_unknown_route;
 use crate::commands::kubernetes::resources;
 use crate::commands::{CommandError, if_allowed, namespace_flag};
 
@@ -33,7 +32,7 @@ pub async fn problems(client: &Client, namespace: &str, stack: &str) -> Result<P
     check_name(stack).map_err(|_| not_found(namespace, stack))?;
 
     let path = Endpoint::Problems(namespace).path();
-    let mut list: Problems = client.fetch(&path).await.map_err(explain_unknown_route)?;
+    let mut list: Problems = client.fetch(&path).await?;
     let members = members(client, namespace, stack, list.is_stale).await?;
 
     // Claims outlive their stack.

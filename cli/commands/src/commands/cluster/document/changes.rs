@@ -378,7 +378,7 @@ impl Planner<'_> {
 
         let current = old.backups.as_ref().and_then(Switch::on);
         if current.is_some_and(|current| current.keep_daily.is_none()) {
-            return Err(Problem::new("the agent is older than this command: upgrade its node"));
+            return Err(Problem::new(crate::client::OLDER_AGENT));
         }
 
         let is_same_location = current.is_some_and(|current| current.repository == result.repository);

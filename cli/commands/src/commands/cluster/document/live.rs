@@ -112,8 +112,7 @@ pub async fn export(client: &Client) -> Result<Document, CommandError> {
 }
 
 fn explain(subject: &str, error: ClientError) -> CommandError {
-    let cause = if error.code() == Some(404) { CommandError::OlderAgent } else { error.into() };
-    CommandError::Failed(format!("cannot read {subject}: {cause}"))
+    CommandError::Failed(format!("cannot read {subject}: {error}"))
 }
 
 fn to_document(value: &Value) -> Result<Document, CommandError> {

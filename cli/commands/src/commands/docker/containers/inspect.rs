@@ -4,7 +4,7 @@ use api::skein_v1::Endpoint;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::{OPTIONAL_RESPONSE_TIMEOUT, explain_unknown_route, namespace_and_name, report_failures};
+use super::{OPTIONAL_RESPONSE_TIMEOUT, namespace_and_name, report_failures};
 use crate::client::Client;
 use crate::commands::docker::template::Template;
 use crate::commands::docker::{images, volume};
@@ -87,5 +87,5 @@ pub async fn image_config(client: &Client, key: &str) -> Value {
 
 async fn container(client: &Client, pod: &Value) -> Result<Value, CommandError> {
     let [namespace, name] = namespace_and_name(pod);
-    client.get(&Endpoint::InspectContainer(namespace, name).path()).await.map_err(explain_unknown_route)
+    Ok(client.get(&Endpoint::InspectContainer(namespace, name).path()).await?)
 }

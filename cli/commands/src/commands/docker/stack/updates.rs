@@ -18,7 +18,6 @@ use portable::clock;
 use super::{DeployedStack, Named, list};
 use crate::client::{Client, ClientError, decode};
 use crate::commands::docker::images::{self, Logins};
-use crate::commands::docker::operations::explain_unknown_route;
 use crate::commands::listing::ListOutput;
 use crate::commands::{CommandError, durations, if_allowed, namespace_flag};
 use crate::output;
@@ -169,7 +168,7 @@ fn confirm() -> Result<(), CommandError> {
 
 impl DeployedStack<'_> {
     fn explain(self, error: ClientError) -> CommandError {
-        match explain_unknown_route(error) {
+        match error.into() {
             CommandError::Client(error) if error.code() == Some(404) => self.not_found(),
             error => error,
         }

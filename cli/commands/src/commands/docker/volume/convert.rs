@@ -68,12 +68,7 @@ impl Convert {
 }
 
 async fn start(client: &Client, request: &ConversionRequest) -> Result<VolumeMove, CommandError> {
-    client.post(&Endpoint::ConvertVolume.path(), request).await.map_err(|error| match error.code() {
-        Some(404) => {
-            CommandError::Failed("the agent is too old to convert volumes: upgrade the cluster".into())
-        }
-        _ => error.into(),
-    })
+    Ok(client.post(&Endpoint::ConvertVolume.path(), request).await?)
 }
 
 async fn cancel_conversion(

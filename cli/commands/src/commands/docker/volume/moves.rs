@@ -107,13 +107,7 @@ pub async fn find_running_move(
     namespace: &str,
     claim: &str,
 ) -> Result<Option<VolumeMove>, CommandError> {
-    let moves: Vec<VolumeMove> =
-        client.fetch(&Endpoint::ListVolumeMoves.path()).await.map_err(|error| match error.code() {
-            Some(404) => {
-                CommandError::Failed("the agent is too old to move volumes: upgrade the cluster".into())
-            }
-            _ => error.into(),
-        })?;
+    let moves: Vec<VolumeMove> = client.fetch(&Endpoint::ListVolumeMoves.path()).await?;
 
     Ok(moves.into_iter().find(|record| {
         let has_claim = record.volumes.iter().any(|moved| moved.claim == claim);

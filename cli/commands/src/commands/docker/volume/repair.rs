@@ -7,7 +7,6 @@ use clap::Args;
 use super::replicated::{self, POLL_INTERVAL, Progress};
 use crate::client::Client;
 use crate::commands::CommandError;
-use crate::commands::docker::operations::explain_unknown_route;
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -34,7 +33,7 @@ impl Repair {
         }
 
         let path = Endpoint::RepairVolume(&volume.volume).path();
-        let _: Vec<ReplicatedVolume> = client.post(&path, &()).await.map_err(explain_unknown_route)?;
+        let _: Vec<ReplicatedVolume> = client.post(&path, &()).await?;
 
         let mut progress = Progress::default();
         loop {

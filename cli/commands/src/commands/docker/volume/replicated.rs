@@ -12,7 +12,6 @@ use portable::clock;
 
 use crate::client::{self, Client, ClientError};
 use crate::commands::CommandError;
-use crate::commands::docker::operations::explain_unknown_route;
 use crate::output;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -79,7 +78,7 @@ async fn cancel_promotion(
     name: &str,
 ) -> Result<(), CommandError> {
     let path = Endpoint::CancelVolumePromotion(&volume.volume).path();
-    let volumes: Vec<ReplicatedVolume> = client.delete(&path).await.map_err(explain_unknown_route)?;
+    let volumes: Vec<ReplicatedVolume> = client.delete(&path).await?;
     if volumes.is_empty() {
         return Err(CommandError::NotFound(format!(
             "volume {name} has no pending promotion: see its primary in 'skein volume inspect {name}'"

@@ -7,7 +7,6 @@ use clap::Args;
 use super::replicated::{self, POLL_INTERVAL, Progress, with_problems};
 use crate::client::Client;
 use crate::commands::CommandError;
-use crate::commands::docker::operations::explain_unknown_route;
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -39,13 +38,13 @@ impl Verify {
         }
         if self.cancel {
             let path = Endpoint::CancelVolumeVerification(&volume.volume).path();
-            let _: Vec<ReplicatedVolume> = client.delete(&path).await.map_err(explain_unknown_route)?;
+            let _: Vec<ReplicatedVolume> = client.delete(&path).await?;
             println!("Cancelled the verification of volume {name}.");
             return Ok(());
         }
 
         let path = Endpoint::VerifyVolume(&volume.volume).path();
-        let _: Vec<ReplicatedVolume> = client.post(&path, &()).await.map_err(explain_unknown_route)?;
+        let _: Vec<ReplicatedVolume> = client.post(&path, &()).await?;
         if self.detach {
             println!("Volume {name} is being verified: see 'skein volume ls'.");
             return Ok(());
@@ -149,6 +148,6 @@ async fn send_choice(
     request: KeepRequest,
 ) -> Result<(), CommandError> {
     let path = Endpoint::KeepVolumeCopy(&volume.volume).path();
-    let _: Vec<ReplicatedVolume> = client.post(&path, &request).await.map_err(explain_unknown_route)?;
+    let _: Vec<ReplicatedVolume> = client.post(&path, &request).await?;
     Ok(())
 }

@@ -156,7 +156,6 @@ impl<'a> Directories<'a> {
                 Some(403) => {
                     "that takes the permission to create PersistentVolumes; ask an administrator".into()
                 }
-                Some(404) => "the agent is too old; upgrade the cluster".into(),
                 _ => error.to_string(),
             };
             CommandError::Failed(format!("cannot read {path} on node {node}: {why}"))

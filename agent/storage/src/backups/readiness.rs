@@ -51,6 +51,6 @@ pub(super) async fn directory_problem(location: &str, node: &str) -> Option<Stri
 
     Some(format!(
         "there is no repository in {location} on {node} ({error}): mount its disk. If the backups are lost, start a new \
-         repository with 'skein backup configure --repository {location} --node {node}'"
+         repository with 'skein backup configure --repository {location} --node {node} --password-file FILE'"
     ))
 }

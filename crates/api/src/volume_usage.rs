@@ -20,6 +20,9 @@ pub struct VolumeUsage {
     /// It is a directory on a separate disk, which the node's `DiskPressure` does not cover, and that disk is nearly full.
     #[serde(default, rename = "diskNearlyFull", skip_serializing_if = "std::ops::Not::not")]
     pub is_disk_nearly_full: bool,
+    /// Its directory should exist, but does not.
+    #[serde(default, rename = "missing", skip_serializing_if = "std::ops::Not::not")]
+    pub is_missing: bool,
 }
 
 impl VolumeUsage {
@@ -45,6 +48,7 @@ impl VolumeUsage {
             || self.percent.is_some() != published.percent.is_some()
             || self.is_full() != published.is_full()
             || self.is_disk_nearly_full != published.is_disk_nearly_full
+            || self.is_missing != published.is_missing
             || (self.is_nearly_full() && !published.is_nearly_full())
     }
 }

@@ -145,7 +145,9 @@ struct Title<'a> {
 
 fn volume_causes(reader: &Reader<'_>, title: Title<'_>, volume: &Object) -> Vec<Cause> {
     let Some(record) = Record::of(volume) else {
-        let node_cause = data_node_cause(reader, title, volume).or_else(|| full_disk_cause(title, volume));
+        let node_cause = data_node_cause(reader, title, volume)
+            .or_else(|| missing_data_cause(title, volume))
+            .or_else(|| full_disk_cause(title, volume));
         return node_cause.into_iter().chain(interim_cause(title, volume)).collect();
     };
 
@@ -194,6 +196,20 @@ fn interim_cause(Title { namespace, name }: Title<'_>, volume: &Object) -> Optio
     );
 
     Some(Cause::degraded("VolumeNotReplicated", &message).remedy(&remedy))
+}
+
+fn missing_data_cause(Title { namespace, name }: Title<'_>, volume: &Object) -> Option<Cause> {
+    if !VolumeUsage::of(volume)?.is_missing || !directory::should_exist(volume) {
+        return None;
+    }
+
+    let node = directory::volume_node(volume)?;
+    let message = format!("The directory of volume {name} is missing on node {node}");
+    let remedy = format!(
+        "Mount its disk, or run 'skein volume restore -n {namespace} {name}'. If the data is lost, remove the volume"
+    );
+
+    Some(Cause::failing("VolumeDataMissing", &message).remedy(&remedy))
 }
 
 fn full_disk_cause(Title { namespace, name }: Title<'_>, volume: &Object) -> Option<Cause> {

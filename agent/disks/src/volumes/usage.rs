@@ -56,20 +56,24 @@ impl Layout {
 
     /// `data` is the agent's data directory.
     fn measure(self, path: &Path, data: &Path) -> Option<VolumeUsage> {
+        if self == Layout::Directory && path.try_exists().is_ok_and(|exists| !exists) {
+            return Some(VolumeUsage { is_missing: true, ..VolumeUsage::default() });
+        }
+
         let space = Space::of(path)?;
         let percent = used_percent(&space);
 
         Some(match self {
             Layout::Directory => VolumeUsage {
                 bytes: runtime::disk_usage(path).bytes,
-                percent: None,
                 // Some file systems report no size.
                 is_disk_nearly_full: space.capacity > 0
                     && percent >= NEARLY_FULL_PERCENT
                     && is_on_other_disk(path, data),
+                ..VolumeUsage::default()
             },
             Layout::FileSystem => {
-                VolumeUsage { bytes: space.used, percent: Some(percent), is_disk_nearly_full: false }
+                VolumeUsage { bytes: space.used, percent: Some(percent), ..VolumeUsage::default() }
             }
         })
     }
@@ -105,7 +109,13 @@ async fn keep_measuring(cluster: &Cluster, layout: Layout) {
         let volumes = volumes_in(&changes.view());
         let duration = measure_all(cluster, layout, volumes).await;
         if layout == Layout::Directory {
-            tokio::time::sleep(DIRECTORY_PAUSE.max(duration * PAUSE_FACTOR)).await;
+            // The report of a missing directory should end soon after its restore.
+            let is_missing =
+                |volume: &Arc<Object>| VolumeUsage::of(volume).is_some_and(|usage| usage.is_missing);
+            let is_urgent = volumes_in(&changes.view()).iter().any(is_missing);
+
+            let min_pause = if is_urgent { Duration::ZERO } else { DIRECTORY_PAUSE };
+            tokio::time::sleep(min_pause.max(duration * PAUSE_FACTOR)).await;
         }
     }
 }
@@ -148,6 +158,11 @@ async fn publish(cluster: &Cluster, volume: &Object, usage: VolumeUsage) {
             return None;
         }
 
+        // The directory may have been created, or begun to leave, since the volume was listed.
+        if usage.is_missing && !(directory::should_exist(volume) && directory::should_exist(&old)) {
+            return None;
+        }
+
         let mut new = old.clone();
         new.set_annotation(ANNOTATION, &serde_json::to_string(&usage).ok()?);
         api::managed::system::record(PersistentVolume::KIND, &old, &mut new, clock::agreed());
@@ -171,7 +186,7 @@ fn used_percent(space: &Space) -> u8 {
     of_bytes.max(of_inodes) as u8
 }
 
-/// Measures those of the paths that exist.
+/// Leaves out the paths that cannot be measured.
 #[derive(Serialize, Deserialize)]
 pub struct Measure {
     layout: Layout,
@@ -206,6 +221,18 @@ impl Job for Measure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_absent_directory_is_missing() {
+        let parent = tempfile::tempdir().unwrap();
+        let absent = parent.path().join("absent");
+        let is_missing =
+            |layout: Layout, path: &Path| layout.measure(path, parent.path()).map(|usage| usage.is_missing);
+
+        assert_eq!(is_missing(Layout::Directory, parent.path()), Some(false));
+        assert_eq!(is_missing(Layout::Directory, &absent), Some(true));
+        assert_eq!(is_missing(Layout::FileSystem, &absent), None);
+    }
 
     #[test]
     fn file_system_is_full_without_blocks_or_without_inodes() {

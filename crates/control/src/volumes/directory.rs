@@ -48,6 +48,12 @@ pub fn is_moving(volume: &Object) -> bool {
     volume.annotation(MOVING_TO).is_some()
 }
 
+/// Whether the absence of a volume's directory means that its data is lost.
+pub fn should_exist(volume: &Object) -> bool {
+    let is_in_transit = is_moving(volume) || volume.annotation(RESTORE_ANNOTATION).is_some();
+    volume.finalizers().contains(&DIRECTORY_FINALIZER) && !volume.is_deleting() && !is_in_transit
+}
+
 /// The target of a move that has reached the phases in which no pod may start on the volume.
 pub fn held_for(volume: &Object) -> Option<&str> {
     volume.annotation(MOVING_TO).filter(|_| volume.annotation(MOVE_PHASE) != Some("Copying"))

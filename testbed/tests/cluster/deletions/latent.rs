@@ -1,7 +1,9 @@
 //! Faults that have no effect yet are problems, and ordinary work is none.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
-use testbed::KillMode;
+use testbed::{KillMode, clock};
 
 use super::{deployment_with, roll_out};
 use crate::support::cases::{cases, run_in_order};
@@ -16,6 +18,7 @@ fn latent_faults_are_listed_and_ordinary_work_is_not() {
         ordinary_work_is_no_fault(world),
         running_workload_could_not_start_again(world),
         killed_child_processes_and_dropped_large_packets(world),
+        unused_volume_loses_its_directory(world),
         backups_need_restic_and_their_directory(world),
     ]);
 }
@@ -109,6 +112,23 @@ fn killed_child_processes_and_dropped_large_packets(world: &World) {
 
     sh(world, 1, "nft delete table inet narrow && skein rm -f workers");
     until_no_problem(world);
+}
+
+fn unused_volume_loses_its_directory(world: &World) {
+    expect_success(world, 0, "skein run --rm --volume unused:/data small:1 true");
+    let path = sh(world, 0, "skein volume inspect --format '{{.Mountpoint}}' unused");
+    let path = path.trim();
+
+    expect_success(world, 0, &format!("mv {path} {path}.away"));
+    let message = "The directory of volume unused is missing on node host1";
+    let is_listed = || try_sh(world, 0, "skein why -A").1.contains(message).then_some(());
+
+    // A node measures its volumes once a minute.
+    assert!(clock::poll_with_back_off(Duration::from_secs(120), is_listed).is_some());
+
+    expect_success(world, 0, &format!("mv {path}.away {path}"));
+    until_no_problem(world);
+    expect_success(world, 0, "skein volume rm unused");
 }
 
 fn backups_need_restic_and_their_directory(world: &World) {

@@ -83,8 +83,8 @@ test_stage programs 15 setup-programs "shipped cluster-tests program-tests peer-
     "Third-party programs, such as Helm, Traefik, BIND and Prometheus" 'test(/^programs::/)'
 test_stage deploys 8 setup-programs "shipped cluster-tests peer-versions" \
     "Deploys and rollbacks keep their images and one writer, with Compose and PostgreSQL" 'test(/^deploys::/)'
-test_stage updates 10 setup-programs "shipped cluster-tests peer-versions" \
-    "A failed update of PostgreSQL's stack loses no row, with a kill in each phase" 'test(/^updates::/)'
+test_stage updates 15 setup-programs "shipped cluster-tests peer-versions" \
+    "A failed update of PostgreSQL's stack loses no row, with a fault in each phase" 'test(/^updates::/)'
 test_stage deletions 12 setup-programs "shipped cluster-tests peer-versions" \
     "Deletions keep what is needed, latent faults are listed, and 100 versions fit on small disks" 'test(/^deletions::/)'
 test_stage memory 3 "" "shipped cluster-tests" "Pods and builds that use too much memory are stopped, and the others are not" 'test(/^workloads::memory::/)'

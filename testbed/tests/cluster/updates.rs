@@ -87,8 +87,11 @@ struct Shop<'a> {
 
 /// Runs a test on a cluster with backups, the stack at the version `v1`, and a client that writes from outside the stack.
 fn with_shop(name: &str, test: impl FnOnce(&Shop<'_>)) {
+    with_shop_in(&cluster(3, name), test);
+}
+
+fn with_shop_in(world: &World, test: impl FnOnce(&Shop<'_>)) {
     let archive = images::postgres(&images::cache()).unwrap();
-    let world = &cluster(3, name);
     std::fs::copy(archive, world.host(0).srv_path().join("postgres.tar")).unwrap();
 
     let (_process, registry) = crate::support::images::start_registry(world, 5001, false);

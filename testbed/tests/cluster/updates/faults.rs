@@ -1,4 +1,4 @@
-//! An update loses no row if the leader, or the node of its volume, is killed in any phase.
+//! An update loses no row if the leader, or the node of its volume, is killed, cut off or unfit in any phase.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,8 +6,13 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use testbed::{KillMode, clock};
 
-use super::{DATABASE_NODE, Shop, with_shop};
-use crate::support::faults::until_member_state;
+use super::{DATABASE_NODE, Shop, with_shop, with_shop_in};
+use crate::programs::copy_program;
+use crate::support::disks::{
+    CONFIG_MAPS_PATH, fill_store_disk, free_store_disk, with_small_disks, write_large_map,
+};
+use crate::support::faults::{isolate, until_member_state};
+use crate::support::workloads::condition;
 
 const PHASES: [&str; 9] = [
     "pulling",
@@ -20,13 +25,13 @@ const PHASES: [&str; 9] = [
     "restoring",
     "reverting",
 ];
-/// A kill may abort an update, and a short phase may pass unseen.
+/// A fault may abort an update, and a short phase may pass unseen.
 const MAX_UPDATES: usize = 8;
 
 #[test]
 fn leader_is_killed_in_each_phase() {
     with_shop("update-leader", |shop| {
-        kill_in_each_phase(shop, || {
+        disturb(shop, &PHASES, || {
             let world = shop.world;
             let Some(leader) = world.leader(0) else { return false };
 
@@ -44,7 +49,7 @@ fn leader_is_killed_in_each_phase() {
 #[test]
 fn volume_loses_its_power_in_each_phase() {
     with_shop("update-volume", |shop| {
-        kill_in_each_phase(shop, || {
+        disturb(shop, &PHASES, || {
             let host = shop.world.host(DATABASE_NODE);
             host.kill(KillMode::Silent).unwrap();
             until_member_state(shop.world, DATABASE_NODE, "dead");
@@ -57,9 +62,53 @@ fn volume_loses_its_power_in_each_phase() {
     });
 }
 
-/// `kill` returns whether it has found a victim.
-fn kill_in_each_phase(shop: &Shop<'_>, kill: impl Fn() -> bool) {
-    let mut remaining = BTreeSet::from(PHASES);
+/// Unlike a node without power, this one keeps its pods and its backup running.
+#[test]
+fn volume_is_cut_off_in_each_phase() {
+    with_shop("update-cut", |shop| {
+        disturb(shop, &PHASES, || {
+            isolate(shop.world, DATABASE_NODE);
+            until_member_state(shop.world, DATABASE_NODE, "dead");
+
+            shop.world.testbed.heal().unwrap();
+            until_member_state(shop.world, DATABASE_NODE, "alive");
+            true
+        });
+    });
+}
+
+#[test]
+fn volume_is_unfit_while_its_writer_stops_and_starts() {
+    let world = &with_small_disks(3, "update-unfit");
+    copy_program(world, "compose/bin/docker-compose", 0);
+
+    let node = world.host(DATABASE_NODE).name();
+    let readiness = || condition(&world.get(0, "node", node), "Ready");
+    let mut map_count = 0;
+
+    with_shop_in(world, |shop| {
+        disturb(shop, &["stopping", "starting", "restoring"], || {
+            fill_store_disk(world, DATABASE_NODE);
+            world.until("the node is unfit", || {
+                map_count += 1;
+                let name = format!("m{map_count}");
+
+                // A write can fail while a full leader hands over.
+                let _ = write_large_map(world, 0, &name);
+                let _ = world.api(0).delete(&format!("{CONFIG_MAPS_PATH}/{name}"));
+                readiness()["reason"] == "StoreFull"
+            });
+
+            free_store_disk(world, DATABASE_NODE);
+            world.until("the node is fit", || readiness()["status"] == "True");
+            true
+        });
+    });
+}
+
+/// Runs failing updates until `fault` has happened in each of the phases. It returns whether it has found a victim.
+fn disturb(shop: &Shop<'_>, phases: &[&str], mut fault: impl FnMut() -> bool) {
+    let mut remaining = BTreeSet::from_iter(phases.iter().copied());
 
     for number in 0..MAX_UPDATES {
         // A new image, which the leader has to pull.
@@ -71,7 +120,7 @@ fn kill_in_each_phase(shop: &Shop<'_>, kill: impl Fn() -> bool) {
         let ending = clock::poll(Duration::from_secs(400), Duration::from_millis(10), || {
             let update = shop.status()["update"].take();
             let phase = update["phase"].as_str()?;
-            if remaining.contains(phase) && kill() {
+            if remaining.contains(phase) && fault() {
                 remaining.remove(phase);
             }
 
@@ -87,5 +136,5 @@ fn kill_in_each_phase(shop: &Shop<'_>, kill: impl Fn() -> bool) {
         }
     }
 
-    panic!("no kill in {remaining:?}");
+    panic!("no fault in {remaining:?}");
 }

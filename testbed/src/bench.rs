@@ -27,6 +27,7 @@ mod start;
 pub mod store;
 mod swarm;
 mod trace;
+mod updates;
 mod volumes;
 
 use std::path::PathBuf;
@@ -57,6 +58,7 @@ const STANDALONE_BENCHMARKS: &[(&str, Benchmark)] = &[
     ("distant", distant::run),
     ("changes", changes::run),
     ("backups", backups::run),
+    ("updates", updates::run),
 ];
 
 /// The list of benchmarks, as shown to the user.
@@ -81,6 +83,7 @@ pub const HELP: &str = "Benchmarks:
   holds      requests to a Service without a hold, compared with the build SKEIN_OTHER; runs only when named
   overlay    CPU time per GB between pods, compared with the bare link; runs only when named
   backups    how long a backup pauses PostgreSQL with 1 GB under pgbench, compared with rsync; runs only when named
+  updates    how long a protected deploy stops PostgreSQL with 1 GB, compared with a plain one; runs only when named
   changes    CPU time per agent for one change in small and large clusters; runs only when named.
              After it: endpoints, ingresses, routes, policies or memory for those rows, and a NUMBER that divides the sizes
   fifty      fifty agents: time to form, idle cost and connections of a node, failover; runs only when named first.

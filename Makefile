@@ -139,7 +139,7 @@ docs: ## Build the manual as a site: target/site/index.html
 #: ARGS=api compares with kube-apiserver, ARGS=compose with Docker, ARGS=swarm
 #: with Docker's swarm mode, and ARGS=volumes with rsync.
 bench: ## Measure start, scale and failover times
-	@$(SETUP_CLUSTER) $(if $(filter api,$(firstword $(ARGS))),bench-api,bench-net) $(if $(filter compose,$(ARGS)),bench-compose) $(if $(filter swarm,$(ARGS)),bench-swarm) $(if $(filter volumes,$(ARGS)),bench-volumes) $(if $(filter backups,$(ARGS)),bench-backups) $(if $(filter updates,$(ARGS)),bench-backups random-user)
+	@$(SETUP_CLUSTER) $(if $(filter api,$(firstword $(ARGS))),bench-api,bench-net) $(if $(filter compose,$(ARGS)),bench-compose) $(if $(filter swarm swarm-memory,$(ARGS)),bench-swarm) $(if $(filter volumes,$(ARGS)),bench-volumes) $(if $(filter backups,$(ARGS)),bench-backups) $(if $(filter updates,$(ARGS)),bench-backups random-user)
 	$(BENCH) $(ARGS)
 
 #: Needs root. Both use the same disk, syncs and TLS.

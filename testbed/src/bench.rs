@@ -11,10 +11,12 @@ mod distant;
 mod failover;
 mod fifty;
 mod finished;
+pub mod floor;
 mod holds;
 mod idle;
 mod ingress;
 mod large;
+mod memory;
 mod network;
 mod overlay;
 mod overload;
@@ -51,6 +53,7 @@ const STANDALONE_BENCHMARKS: &[(&str, Benchmark)] = &[
     ("crowd", |config| idle::measure_busy_crowd(&config.directory)),
     ("compose", compose::compare_with_docker),
     ("swarm", swarm::compare),
+    ("swarm-memory", swarm::compare_only_memory),
     ("pod-cost", pod_cost::run),
     ("finished", finished::run),
     ("holds", holds::run),
@@ -68,7 +71,7 @@ pub const HELP: &str = "Benchmarks:
   run        'run --rm' of true, and fifty containers on one host, compared with podman
   build      image builds (uncached, after a change, unchanged), compared with buildah
   registry   push and pull of 200 MB, compared with docker-registry
-  idle       memory, CPU and store writes of an idle agent
+  idle       memory, CPU and store writes of an idle node
   busy       nodes wrongly declared dead while both cores are busy for two minutes
   follower   time from killing a follower's host until its pods run elsewhere
   leader     the same for the leader, and the time until writes succeed again
@@ -78,7 +81,8 @@ pub const HELP: &str = "Benchmarks:
   distant    false failures in ten minutes at 80 ms round trips and 1 % loss, and failover; runs only when named
   compose    'compose up -d' and 'down' of ten services, compared with dockerd; runs only when named
   swarm      deploy, scale, update, a Job, failover and memory, compared with Docker's swarm mode; runs only when named
-  pod-cost   log entries and CPU time for one pod of a Job, on its node and on another; runs only when named
+  swarm-memory  only the memory of those; runs only when named
+  pod-cost   log entries and CPU time for one pod of a Job, compared with the kernel's work for it; runs only when named
   finished   heap, 'run' and 'ps' beside 1,000 finished pods, and a start during 100 deletions; runs only when named
   holds      requests to a Service without a hold, compared with the build SKEIN_OTHER; runs only when named
   overlay    CPU time per GB between pods, compared with the bare link; runs only when named

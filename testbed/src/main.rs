@@ -141,6 +141,8 @@ enum Commands {
     },
     #[command(hide = true)]
     Hold { directory: PathBuf },
+    #[command(hide = true)]
+    Floor { directory: PathBuf, cgroup_parent: String, count: usize },
 }
 
 fn main() -> ExitCode {
@@ -224,6 +226,9 @@ fn run(command: Commands, matches: &clap::ArgMatches) -> io::Result<ExitCode> {
         }
         Commands::DelaySyncs { file, command } => return Err(syscall_faults::delay_syncs(file, &command)),
         Commands::Hold { directory } => hold(directory)?,
+        Commands::Floor { directory, cgroup_parent, count } => {
+            bench::floor::run(&directory, &cgroup_parent, count)?
+        }
     }
 
     Ok(ExitCode::SUCCESS)

@@ -94,6 +94,20 @@ pub fn fail_calls(number: libc::c_long, error: i32) -> io::Result<()> {
     ])
 }
 
+/// Installs a filter that compares each call with this many numbers, none of which names a system call.
+pub fn deny_unassigned_calls(count: u8) -> io::Result<()> {
+    const FIRST_NUMBER: u32 = 10_000;
+
+    let mut filter = vec![instruction(LOAD_WORD, 0, 0, 0)];
+    for remaining in (1..=count).rev() {
+        filter.push(instruction(JUMP_IF_EQUAL, remaining, 0, FIRST_NUMBER + u32::from(remaining)));
+    }
+
+    filter.push(instruction(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW));
+    filter.push(instruction(RETURN, 0, 0, libc::SECCOMP_RET_ERRNO | libc::EPERM.cast_unsigned()));
+    install_filter(filter)
+}
+
 const LOAD_WORD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
 const JUMP_IF_EQUAL: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
 const RETURN: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
@@ -102,7 +116,8 @@ fn instruction(code: u16, jt: u8, jf: u8, k: u32) -> libc::sock_filter {
     libc::sock_filter { code, jt, jf, k }
 }
 
-fn install_filter<const N: usize>(mut filter: [libc::sock_filter; N]) -> io::Result<()> {
+fn install_filter(mut filter: impl AsMut<[libc::sock_filter]>) -> io::Result<()> {
+    let filter = filter.as_mut();
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     // SAFETY: both calls take integers, and the second a pointer to a program that outlives it; the kernel copies it.
     let result = unsafe {

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::Scope;
 use std::time::Duration;
 
+use super::memory::Memory;
 use super::processes::{self, cpu_seconds};
-use super::{BenchError, Cluster, proc_kilobytes, start};
+use super::{BenchError, Cluster, start};
 use crate::formation::Formation;
 
 /// Measures the idle agents' memory, CPU and store writes, and the memory of a shim.
@@ -23,11 +24,11 @@ pub fn measure_idle(cluster: &Cluster) -> Result<(), BenchError> {
     let final_revision = cluster.status(0)?["revision"].clone();
     for (pid, cpu_before) in pids.iter().zip(cpu_before) {
         let cpu_percent = (cpu_seconds(*pid) - cpu_before) / length.as_secs_f64() * 100.0;
-        let [resident_megabytes, anonymous_megabytes] =
-            ["VmRSS:", "RssAnon:"].map(|name| proc_kilobytes(&format!("/proc/{pid}/status"), name) / 1000.0);
-        println!(
-            "idle agent: {resident_megabytes:.1} MB resident, {cpu_percent:.2} % of a core, {anonymous_megabytes:.1} MB without the binary's pages"
-        );
+        println!("idle agent: {cpu_percent:.2} % of a core");
+    }
+
+    for host in cluster.testbed.hosts() {
+        println!("idle node: {}", Memory::of_node(host)?);
     }
 
     println!(

@@ -8,7 +8,8 @@ mod skein;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::{BenchConfig, BenchError, Cluster, median, processes, summarize};
+use super::memory::{Memory, megabytes};
+use super::{BenchConfig, BenchError, Cluster, median, summarize};
 use crate::{Host, KillMode, TestbedConfig, clock, with_engines};
 use docker::{Swarm, Tuning};
 use skein::Skein;
@@ -68,14 +69,22 @@ enum Role {
 
 type Measurement = fn(&Cluster, &dyn Orchestrator) -> Result<f64, BenchError>;
 
-pub fn compare(config: &BenchConfig) -> Result<(), BenchError> {
+fn form(config: &BenchConfig) -> Result<Cluster, BenchError> {
     let binds = vec![with_engines::dockerd_bind("bench-swarm")?];
     let settings = TestbedConfig {
         binds,
         ..TestbedConfig::new("bench-swarm", 2 * NODES, config.directory.join("swarm"))
     };
-    let cluster = Cluster::form_with_image(settings, config)?;
+    Cluster::form_with_image(settings, config)
+}
 
+pub fn compare_only_memory(config: &BenchConfig) -> Result<(), BenchError> {
+    let cluster = form(config)?;
+    compare_memory(&cluster, [&Skein { cluster: &cluster }, &Swarm::form(&cluster)?])
+}
+
+pub fn compare(config: &BenchConfig) -> Result<(), BenchError> {
+    let cluster = form(config)?;
     let skein = Skein { cluster: &cluster };
     let swarm = Swarm::form(&cluster)?;
     let systems: [&dyn Orchestrator; 2] = [&skein, &swarm];
@@ -285,25 +294,41 @@ fn holds_under_load(condition: impl Fn() -> bool) -> bool {
 }
 
 fn compare_memory(cluster: &Cluster, systems: [&dyn Orchestrator; 2]) -> Result<(), BenchError> {
-    let report = |what: &str| {
-        // Both return unused memory after a while.
-        std::thread::sleep(Duration::from_secs(15));
-
-        let [skein, swarm] = systems.map(|system| {
-            let pids = system.hosts().iter().flat_map(processes::of_host);
-            pids.map(processes::proportional_megabytes).sum::<f64>() / NODES as f64
-        });
-        println!(
-            "memory (PSS) per node {what}: skein {skein:.0} MB, Swarm {swarm:.0} MB, ratio {:.1}",
-            swarm / skein
-        );
-    };
-
-    report("without replicas");
+    report_memory(systems, "without replicas")?;
     for system in systems {
         deploy(cluster, system, SCALED_REPLICAS)?;
     }
 
-    report(&format!("with {SCALED_REPLICAS} replicas in all, which are not counted"));
+    report_memory(systems, &format!("with {SCALED_REPLICAS} replicas in all, which are not counted"))?;
     systems.into_iter().try_for_each(Orchestrator::remove)
+}
+
+fn report_memory(systems: [&dyn Orchestrator; 2], what: &str) -> Result<(), BenchError> {
+    // Both return unused memory after a while.
+    std::thread::sleep(Duration::from_secs(15));
+
+    let mut nodes = [Vec::new(), Vec::new()];
+    for (system, nodes) in systems.into_iter().zip(&mut nodes) {
+        for host in system.hosts() {
+            nodes.push(Memory::of_node(host)?);
+        }
+    }
+
+    for (name, part) in
+        [("memory", Memory::total as fn(&Memory) -> u64), ("unreclaimable memory", Memory::unreclaimable)]
+    {
+        let [skein, swarm] =
+            nodes.each_ref().map(|nodes| megabytes(nodes.iter().map(part).sum()) / NODES as f64);
+        println!(
+            "{name} per node {what}: skein {skein:.0} MB, Swarm {swarm:.0} MB, ratio {:.1}",
+            swarm / skein
+        );
+    }
+
+    for (system, nodes) in systems.into_iter().zip(nodes) {
+        for memory in nodes {
+            println!("  {}: {memory}", system.name());
+        }
+    }
+    Ok(())
 }

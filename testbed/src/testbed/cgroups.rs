@@ -209,7 +209,7 @@ fn create_in(hierarchy: &Hierarchy, run_id: &str, host: &str) -> io::Result<()> 
 
 /// In cgroup v1, a new cpuset has no CPUs, so nothing can run in it until it copies its parent's. In v2, an
 /// empty one stands for its parent's.
-fn inherit_cpuset(parent_directory: &Path, directory: &Path) -> io::Result<()> {
+pub(crate) fn inherit_cpuset(parent_directory: &Path, directory: &Path) -> io::Result<()> {
     for file in ["cpuset.cpus", "cpuset.mems"] {
         match fs::read_to_string(directory.join(file)) {
             Ok(current) if current.trim().is_empty() => {

@@ -39,6 +39,9 @@ fn main() -> std::io::Result<()> {
 fn configure_node() {
     println!("cargo::rustc-cfg=node");
 
+    // No module, so cargo does not know this file (src/runtime_program.rs).
+    println!("cargo::rerun-if-changed=src/runtime_main.rs");
+
     // A debug build has several times as many pages to relocate in each process (docs/decisions/0011).
     if std::env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
         println!("cargo::rustc-link-arg-bins=-no-pie");

@@ -13,7 +13,7 @@ use commands::CommandError;
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Gid, Group};
 
-use crate::logging;
+use crate::{logging, runtime_program};
 
 /// Without optimization, the API's dispatcher alone takes over 1 MiB, because each handler's future has its own place.
 const STACK_BYTES: usize = if cfg!(debug_assertions) { 8 << 20 } else { 2 << 20 };
@@ -227,6 +227,7 @@ impl Agent {
             upstream_dns: self.upstream_dns,
             certificate_lifetime: Duration::from_secs(self.certificate_lifetime_s),
             compare_states: Duration::from_secs(self.compare_states_s),
+            runtime_program: runtime_program::seal()?,
             commit: crate::COMMIT,
             built: option_env!("SKEIN_BUILD_TIME")
                 .and_then(|seconds| jiff::Timestamp::from_second(seconds.parse().ok()?).ok()),

@@ -17,6 +17,8 @@ mod node;
 #[cfg(test)]
 mod reference;
 #[cfg(node)]
+mod runtime_program;
+#[cfg(node)]
 mod sys;
 
 use std::process::ExitCode;
@@ -35,7 +37,7 @@ const PLATFORM: &dyn Platform = &commands::platform::ClientOnly;
 const BINARY: Binary = Binary { commit: COMMIT, console: console::ASSETS, platform: PLATFORM };
 
 fn main() -> ExitCode {
-    // `skein shim` and `skein oci` must start before any thread exists.
+    // The helpers must start before any thread exists.
     #[cfg(node)]
     if let Some(code) = node::run_helper() {
         return code;

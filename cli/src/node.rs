@@ -21,6 +21,7 @@ use nix::sys::stat::Mode;
 use nix::unistd::{getegid, geteuid};
 
 use crate::agent_command::Agent;
+use crate::runtime_program;
 
 /// The platform of a Linux node.
 pub struct Node;
@@ -32,10 +33,8 @@ pub fn run_helper() -> Option<ExitCode> {
     // skein passes only valid UTF-8 to its own subprocesses. Their parsers reject anything else as an unknown argument.
     let mut args = std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned());
     match args.next()?.as_str() {
-        "shim" => Some(runtime::shim::main(args)),
-        "nfs-helper" => Some(runtime::nfs::main(args)),
+        "shim" | "oci" | "nfs-helper" => Some(runtime_program::execute()),
         runtime::helper::COMMAND => Some(agent::start::volume_helper::main(args)),
-        "oci" => Some(runtime::oci::main(args)),
         _ => None,
     }
 }
@@ -101,7 +100,8 @@ impl Platform for Node {
 
     fn reset(&self, paths: NodePaths) -> Pending<'_, ()> {
         Box::pin(async move {
-            let result = reset::reset(&config_of(paths), commands::warn).await;
+            let config = agent::Config { runtime_program: runtime_program::seal()?, ..config_of(paths) };
+            let result = reset::reset(&config, commands::warn).await;
             result.map(drop).map_err(|error| io::Error::other(error.to_string()))
         })
     }

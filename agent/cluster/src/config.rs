@@ -88,6 +88,8 @@ pub struct Config {
     pub certificate_lifetime: Duration,
     /// How often this node compares the replicas' states while it is the leader.
     pub compare_states: Duration,
+    /// The program of the shims and of the built-in OCI runtime.
+    pub runtime_program: PathBuf,
     /// The commit that the binary was built from, if known. Passed in so that a new commit does not rebuild this crate.
     pub commit: Option<&'static str>,
     /// When the binary was built, at the earliest. A clock that shows an earlier time is wrong.
@@ -129,6 +131,7 @@ impl Default for Config {
             upstream_dns: Vec::new(),
             certificate_lifetime: agent_cores::timing::CERTIFICATE_LIFETIME,
             compare_states: agent_cores::timing::COMPARE_STATES_INTERVAL,
+            runtime_program: "/proc/self/exe".into(),
             commit: None,
             built: None,
         }

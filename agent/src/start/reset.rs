@@ -172,6 +172,7 @@ async fn remove_pods(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetEr
         data: config.data.clone(),
         run: config.run.clone(),
         cgroup_parent: parent,
+        executable: config.runtime_program.clone(),
         ..runtime::Config::default()
     };
 

@@ -420,6 +420,7 @@ pub(super) async fn open_runtime(config: &Config) -> Result<(Runtime, runtime::E
         data: config.data.clone(),
         run: config.run.clone(),
         cgroup_parent: config.cgroup_parent.clone(),
+        executable: config.runtime_program.clone(),
         log_retention: runtime::LogRetention { age: config.keep_deleted_logs, ..Default::default() },
         var_log: config.links_logs.then(|| VAR_LOG.into()),
         ..runtime::Config::default()

@@ -12,7 +12,7 @@ use mimalloc::MiMalloc;
 use nix::libc;
 use nix::sys::prctl::set_thp_disable;
 
-use super::Role;
+use super::AGENT_COMMAND;
 
 #[derive(Clone, Copy)]
 enum Choice {
@@ -43,7 +43,9 @@ unsafe extern "C" fn configure(count: c_int, arguments: *const *const c_char) {
     }
 
     // SAFETY: there are at least two arguments, which live as long as the process.
-    let role = Role::of(unsafe { CStr::from_ptr(*arguments.add(1)) });
+    if unsafe { CStr::from_ptr(*arguments.add(1)) } != AGENT_COMMAND {
+        return;
+    }
 
     // SAFETY: no other thread exists that could change the environment, and a value is a terminated string.
     let has_census = unsafe {
@@ -51,15 +53,8 @@ unsafe extern "C" fn configure(count: c_int, arguments: *const *const c_char) {
         !value.is_null() && CStr::from_ptr(value) == c"1"
     };
 
-    let _ = CHOICE.set(match role {
-        Role::Agent if has_census => Choice::Counted,
-        Role::Agent => Choice::MiMalloc,
-        Role::Runtime | Role::Other => Choice::System,
-    });
-
-    if role != Role::Other {
-        let _ = set_thp_disable(role == Role::Agent);
-    }
+    let _ = CHOICE.set(if has_census { Choice::Counted } else { Choice::MiMalloc });
+    let _ = set_thp_disable(true);
 }
 
 struct Chosen;

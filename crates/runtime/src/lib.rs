@@ -13,16 +13,17 @@ pub mod state;
 
 pub mod apparmor;
 pub mod helper;
-pub mod nfs;
-pub mod oci;
-pub mod shim;
+pub mod program;
 
 mod bundle;
 mod cgroup;
 mod logs;
+mod nfs;
 mod node;
+mod oci;
 mod overlay;
 mod paths;
+mod shim;
 mod sys;
 mod thread;
 mod user_namespace;
@@ -37,7 +38,7 @@ pub use node::{
     Attached, Config, DeletedPod, DeviceMount, Events, ExecEnd, ExecError, ExecSession, FileMetadata,
     FileOperation, FileSystem, FileSystemError, Input, Interrupt, JOBS, LimitError, LogRetention, OciRuntime,
     OpenError, PrepareError, Runtime, Sandbox, SandboxError, ShimError, StartError, StopError, Terminal,
-    VolumeError, mount_points_below, mounts_of_device, remove_log_links, sealed_copy,
+    VolumeError, mount_points_below, mounts_of_device, remove_log_links, seal_embedded,
 };
 pub use overlay::check_overlay;
 pub use shim::freezer::FreezeError;

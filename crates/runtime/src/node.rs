@@ -54,7 +54,7 @@ pub use client::ShimError;
 pub use container::{StartError, StopError};
 pub use deleted::{DeletedPod, LogRetention};
 pub use exec::{ExecEnd, ExecError, ExecSession};
-pub use executable::sealed_copy;
+pub use executable::seal_embedded;
 pub use file_system::jobs::{FileMetadata, FileOperation};
 pub use file_system::{FileSystem, FileSystemError, Interrupt};
 pub use lifecycle::LimitError;
@@ -87,7 +87,7 @@ pub struct Config {
     /// The absolute path of the parent cgroup in every controller, such as /skein.
     pub cgroup_parent: String,
     pub oci_runtime: OciRuntime,
-    /// The binary that provides `shim` and `oci`. `open` makes a sealed copy of it.
+    /// The [runtime's program](crate::program). `open` makes a sealed copy of it, unless it is sealed.
     pub executable: PathBuf,
     pub log_max_bytes: u64,
     pub log_max_files: u32,

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::RangeInclusive;
-use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -12,7 +11,6 @@ use serde_json::{Value, json};
 use super::{BenchConfig, BenchError, Cluster, fifty, network, proc_kilobytes, processes, start};
 use crate::formation::{DEFAULT_INIT, Formation};
 use crate::testbed::limits::{self, Amounts, Limits};
-use crate::wire::Bind;
 use crate::{KillMode, Testbed, TestbedConfig, clock};
 
 const DEFAULT_NODES: usize = 80;
@@ -23,8 +21,6 @@ const MIN_NODES: usize = 10;
 const VOTERS: usize = 5;
 /// For more than `DEFAULT_NODES`. Each change then keeps two cores busy for longer than the default timeouts.
 const SLOW_INIT: &[&str] = &["skein", "init", "--timeout-factor", "6"];
-/// Where the hosts see this process's file descriptors.
-const DESCRIPTORS: &str = "/opt/bench";
 /// Leaves room below a node's limit of 110 for the pods of the nodes that die.
 const PODS_PER_NODE: usize = 67;
 /// The replicas of one Deployment, each of which has a Service.
@@ -79,10 +75,7 @@ fn form(
     init: &[&str],
 ) -> Result<(Cluster, Limits), BenchError> {
     let directory = config.directory.join(name);
-    let source = format!("/proc/{}/fd", std::process::id()).into();
-    let binds = vec![Bind { source, target: DESCRIPTORS.into(), writable: false }];
-    let testbed =
-        Testbed::create(TestbedConfig { binds, ..TestbedConfig::new("bench-large", nodes, &directory) })?;
+    let testbed = Testbed::create(TestbedConfig::new("bench-large", nodes, &directory))?;
     let limits = Limits::impose(&testbed, CAP_PERCENT)?;
     println!("the testbed is capped at {}", describe(limits.caps));
 
@@ -94,15 +87,10 @@ fn form(
     Ok((cluster, limits))
 }
 
-/// Starts all agents from one sealed binary. Otherwise each would keep its own copy in memory, which is more than it uses itself.
+/// One at a time, so that each has the cores for its start.
 fn start_agents(cluster: &Cluster) -> Result<(), BenchError> {
-    let skein = cluster.testbed.skein().ok_or(io::Error::other("no skein binary: set SKEIN_BIN"))?;
-    let binary = runtime::sealed_copy(skein)?;
-    let path = format!("{DESCRIPTORS}/{}", binary.as_raw_fd());
-
     for host in cluster.testbed.hosts() {
-        let argv = [&path, "agent", "--cgroup-parent", &host.cgroup_parent()].map(String::from);
-        host.start_program_as_agent(argv.into(), false)?;
+        host.start_agent()?;
         cluster.wait_for_agent(host)?;
     }
     Ok(())

@@ -138,6 +138,7 @@ fn short_cases_on_one_cluster() {
         workloads::pod_lifecycle::https_probe_uses_tls(world),
         workloads::pod_lifecycle::hooks_run_after_start_and_before_stop(world),
         workloads::pod_lifecycle::container_restarts_when_its_image_changes(world),
+        workloads::pod_lifecycle::shim_runs_a_small_sealed_program(world),
         workloads::pod_lifecycle::termination_message_is_reported(world),
         workloads::pod_lifecycle::init_containers_finish_and_sidecars_keep_running(world),
         workloads::pod_features::image_volume_is_read_only_and_keeps_its_image(world),

@@ -1,5 +1,5 @@
 //! One invocation of the OCI runtime: its command line, timeout and result. The built-in runtime is the
-//! sealed binary that the shim itself runs from; any program with crun's command line can replace it.
+//! sealed program that the shim itself runs from; any program with crun's command line can replace it.
 
 use std::fs::File;
 use std::io;

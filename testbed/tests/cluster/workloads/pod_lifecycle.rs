@@ -1,7 +1,12 @@
 //! The container lifecycle: init containers, sidecars, hooks and termination.
 
+use std::fs::File;
+
+use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use serde_json::{Value, json};
 
+use crate::support::backup_steps::find_process;
+use crate::support::shell::sh;
 use crate::support::world::{World, pod};
 
 fn container(name: &str, line: &str) -> Value {
@@ -56,6 +61,32 @@ pub fn container_restarts_when_its_image_changes(world: &World) {
         let status = status();
         status["image"] == image && status["restartCount"] == 1 && status["state"]["running"].is_object()
     });
+}
+
+pub fn shim_runs_a_small_sealed_program(world: &World) {
+    let mut manifest = pod("supervised", "cat /proc/self/status; sleep 999", "Always");
+    manifest["spec"]["nodeName"] = json!(world.host(0).name());
+    world.apply(0, &manifest);
+    world.until("it is ready", || is_ready(world, "supervised"));
+
+    let uid = world.get(0, "pod", "supervised")["metadata"]["uid"].as_str().unwrap().to_owned();
+    let shim = find_process(world, 0, &format!("/run/skein/pods/{uid}")).unwrap();
+    let init = world.host(0).init_pid().unwrap();
+    let program = File::open(format!("/proc/{init}/root/proc/{shim}/exe")).unwrap();
+
+    let seals = SealFlag::from_bits_truncate(fcntl(&program, FcntlArg::F_GET_SEALS).unwrap());
+    assert!(seals.contains(SealFlag::F_SEAL_WRITE | SealFlag::F_SEAL_SEAL), "{seals:?}");
+
+    let size = program.metadata().unwrap().len();
+    let skein_size = sh(world, 0, "wc -c <$(command -v skein)").trim().parse::<u64>().unwrap();
+    assert!(size < skein_size / 5, "{size} of {skein_size} bytes");
+
+    // The agent disables transparent huge pages, but only for itself.
+    let has_huge_pages = std::fs::exists("/sys/kernel/mm/transparent_hugepage").unwrap();
+    let setting = format!("THP_enabled:\t{}", u8::from(has_huge_pages));
+    world.until("it has huge pages", || world.run(0, &["skein", "logs", "supervised"]).contains(&setting));
+
+    world.run(0, &["skein", "delete", "pod", "supervised", "--grace-period=1"]);
 }
 
 pub fn termination_message_is_reported(world: &World) {

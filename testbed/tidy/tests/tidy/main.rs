@@ -40,9 +40,10 @@ const CRATES: &[(&str, &[&str])] = &[
     ("agent/server", &[LIBRARIES, EARLIER_PARTS]),
     ("agent", &[LIBRARIES, EARLIER_PARTS]),
     ("crates/scenario", &["api"]),
+    ("crates/embedded-program", &[]),
     // Only its tests use `agent-cluster`, which `client_only` checks.
     ("cli/commands", &["portable", "api", "docker-compat", "scenario", "agent-cluster"]),
-    ("cli", &[LIBRARIES, "agent", "commands", "scenario"]),
+    ("cli", &[LIBRARIES, "agent", "commands", "scenario", "embedded-program"]),
     ("testbed/fuzz", &[LIBRARIES, EARLIER_PARTS, "scenario", "commands"]),
     ("testbed/tidy", &["api"]),
     // Only the lowest parts, so that most edits of the agent do not rebuild it.

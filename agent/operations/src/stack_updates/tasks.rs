@@ -9,10 +9,12 @@ use agent_objects::objects::holds;
 use agent_objects::objects::image_pins::Pin;
 use api::Object;
 use api::reference::Reference;
+use api::replication;
 use api::skein_v1::{
     BackupPurpose, MovePhase, NewerImage, StackUpdate, UpdatePhase, VolumeMove, VolumeRestore,
 };
-use api::typed::Node;
+use api::typed::{Node, PersistentVolume, PersistentVolumeClaim};
+use control::health::Health;
 use control::moves;
 use control::revision_images::short_id;
 use control::stack_updates::facts::node_of_claim;
@@ -52,6 +54,21 @@ pub fn claims_by_node(
 
 fn is_member(view: &View, node: &str) -> bool {
     get_shared(view, Node::KIND, "", node).is_some()
+}
+
+/// A local volume stays on its node for as long as that is a member. A replicated one need not wait for a failed node,
+/// even if its pods cannot follow its other copy, because a restore needs neither copy.
+fn must_restore_elsewhere(view: &View, node: &str, namespace: &str, claims: &[String]) -> bool {
+    let Some(node) = get_shared(view, Node::KIND, "", node) else { return true };
+
+    let volume_of = |claim: &str| {
+        let claim = get_shared(view, PersistentVolumeClaim::KIND, namespace, claim)?;
+        get_shared(view, PersistentVolume::KIND, "", PersistentVolumeClaim::of(&claim).spec().volume_name())
+    };
+    let is_replicated =
+        |claim: &String| volume_of(claim).is_some_and(|volume| replication::is_replicated(&volume));
+
+    Health::of(&node) != Health::Healthy && claims.iter().all(is_replicated)
 }
 
 impl Work<'_> {
@@ -158,9 +175,8 @@ impl Work<'_> {
             return Ok(Done::Restored(BTreeSet::new()));
         };
 
-        // A volume stays on its node for as long as that is a member.
         let mut destinations = vec![None];
-        if !is_member(&view, &node) {
+        if must_restore_elsewhere(&view, &node, &self.update.namespace, &claims) {
             destinations =
                 list_shared(&view, Node::KIND, None).iter().map(|node| Some(node.name().into())).collect();
         }

@@ -8,7 +8,7 @@ import database_image
 import repository
 from commands import COMPOSE, only_claim
 from machines import Json, Machines, check, require, until
-from replicas import check_identical, until_healthy
+from replicas import VOLUMES, check_identical, until_healthy
 
 STATUS = "/skein/v1/stack-updates/default/shop"
 DEPLOY = "cd /tmp/shop; skein stack deploy --replicate-volumes 128M --wait-timeout 600 shop"
@@ -66,6 +66,18 @@ def check_data(machines: Machines, client: database.Client) -> None:
     until_healthy(machines, only_claim(machines), TIMEOUT)
 
 
+def delete_abandoned_volumes(machines: Machines) -> None:
+    """A restore on another node keeps the volume of the failed one."""
+    for volume in machines.items(VOLUMES):
+        if volume["spec"]["persistentVolumeReclaimPolicy"] == "Retain":
+            check(volume["status"]["phase"] == "Released", f"a volume in use has become {volume['spec']}")
+            patch = json.dumps({"spec": {"persistentVolumeReclaimPolicy": "Delete"}})
+            machines.skein(f"patch pv {volume['metadata']['name']} -p '{patch}'")
+            print("    the restore has kept the volume of the failed node")
+
+    until("the replaced volumes to be deleted", lambda: require(len(machines.items(VOLUMES)) == 1, "several exist"))
+
+
 def fail_update(machines: Machines, client: database.Client, power_cut_in: str | None) -> None:
     write_project(machines, BROKEN_VERSION)
     primary = until_healthy(machines, only_claim(machines)).primary
@@ -82,6 +94,7 @@ def fail_update(machines: Machines, client: database.Client, power_cut_in: str |
 
     machines.heal()
     until("the nodes", machines.require_ready_nodes)
+    delete_abandoned_volumes(machines)
     check_data(machines, client)
 
     fault = f"a power cut in the phase {power_cut_in}" if power_cut_in else "no fault"

@@ -50,7 +50,8 @@ pub async fn run(updater: &Updater, epoch: Epoch) {
             if stack.check_exists(&store.view()).is_ok() {
                 absent_since.remove(key);
             } else {
-                absence_ms = clock::millis() - *absent_since.entry(key.clone()).or_insert_with(clock::millis);
+                let now_ms = clock::millis();
+                absence_ms = now_ms - *absent_since.entry(key.clone()).or_insert(now_ms);
             }
             clean_up(updater, epoch, stack, absence_ms > MAX_ABSENCE_MS).await;
 

@@ -51,7 +51,7 @@ prerequisite binaries 15 "The release binaries" \
     ".ci/binaries.sh $(hash_of '' shipped)" ".ci/binaries.sh $(hash_of '' shipped) --check" \
     'export SKEIN_BIN=$PWD/.cache/binaries/skein TESTBED_BIN=$PWD/.cache/binaries/testbed SKEIN_CACHE=${SKEIN_CACHE:-$PWD/.cache}'
 prerequisite test-programs 10 "The compiled tests" \
-    'scripts/setup.sh test && scripts/build.sh --workspace --all-targets' 'compgen -G "${CARGO_TARGET_DIR:-target}/debug/deps/cluster-*"'
+    'scripts/setup.sh test && scripts/build.sh --workspace --all-targets' 'compgen -G "${CARGO_TARGET_DIR:-target}/debug/build/testbed/*/out/cluster-*"'
 prerequisite setup-programs 5 "Third-party programs" 'scripts/setup.sh programs' 'test -f .cache/programs/oidc/installed'
 prerequisite setup-uml 15 "User Mode Linux" 'scripts/setup.sh uml' 'test -x .cache/uml/linux'
 prerequisite package-arm64 20 "The package for arm64" 'scripts/setup.sh vm-arm64 arm64 package && ARCH=arm64 SKEIN_BIN= TESTBED_BIN= scripts/package.sh'

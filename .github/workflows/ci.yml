@@ -22,6 +22,10 @@ jobs:
         with:
           persist-credentials: false
 
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
+
       # The tests need root. The set-up compiles as the calling user.
       - run: sudo --preserve-env=CI .ci/run
 

@@ -17,6 +17,10 @@ jobs:
         with:
           persist-credentials: false
 
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
+
       - name: Check that the tag names this version
         run: |
           if ! grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml; then

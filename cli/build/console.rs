@@ -22,7 +22,7 @@ pub fn build() -> io::Result<()> {
         println!("cargo::error=cannot build the web console: {error}");
     }
 
-    println!("cargo::warning=building without the web console, which needs Node.js 18 and npm: {error}");
+    println!("cargo::warning=building without the web console, which needs Node.js 26 and npm: {error}");
     println!("cargo::rustc-env=SKEIN_CONSOLE_MISSING={error}");
     OUTPUTS.iter().try_for_each(|name| fs::write(work.join("dist").join(name), ""))
 }

@@ -1,10 +1,11 @@
 import js from "@eslint/js";
+import { defineConfig } from "eslint/config";
 import hooks from "eslint-plugin-react-hooks";
 import typescript from "typescript-eslint";
 
 const MARKUP = "/^(dangerouslySetInnerHTML|innerHTML|outerHTML|insertAdjacentHTML)$/";
 
-export default typescript.config(
+export default defineConfig(
   { ignores: ["dist"] },
   js.configs.recommended,
   {
@@ -23,5 +24,10 @@ export default typescript.config(
       ],
     },
   },
-  { files: ["src/**"], plugins: { "react-hooks": hooks }, rules: hooks.configs.recommended.rules },
+  {
+    files: ["src/**"],
+    extends: [hooks.configs.flat.recommended],
+    // The rule knows only React's `useRef`, and takes Preact's for a value that must not change.
+    rules: { "react-hooks/immutability": "off" },
+  },
 );

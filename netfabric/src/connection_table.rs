@@ -37,7 +37,7 @@ pub struct Usage {
 pub fn usage() -> io::Result<Usage> {
     let entries = read(COUNT)?;
     let limit = read(LIMIT)?;
-    let drops = conntrack::drop_count(&Requester::open(libc::NETLINK_NETFILTER as isize)?)?;
+    let drops = conntrack::drop_count(&Requester::open(libc::NETLINK_NETFILTER)?)?;
 
     Ok(Usage { entries, limit, drops })
 }

@@ -14,7 +14,7 @@ pub(crate) mod snapfile;
 
 use raft::eraftpb::{Entry, HardState};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::disk::{Disk, DiskError, SECTOR};
 use crate::state::State;

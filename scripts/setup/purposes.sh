@@ -5,7 +5,7 @@
 
 PURPOSES=(demo soak random-user test test-costs check lint console bench bench-api bench-compose bench-swarm bench-volumes bench-backups bench-net package amd64 arm64 vm
     vm-arm64 vm-replicated uml clients parity parity-docker programs clustered fuzz docs)
-OLDEST_NODE=18.18
+OLDEST_NODE=26
 
 validate_purposes() {
     local purpose
@@ -30,6 +30,10 @@ rust_packages() {
     fi
 }
 
+node_package() {
+    if at_least "$OLDEST_NODE" "$(candidate nodejs)"; then echo nodejs; fi
+}
+
 needs_of_build() {
     has_rust || need "Rust $(pinned_rust) or rustup" "$(rust_packages)" false
 
@@ -44,7 +48,7 @@ needs_of_build() {
     if builder_has node; then
         need "Node.js $OLDEST_NODE or newer" "" at_least "v$OLDEST_NODE" "$(as_build node --version)"
     else
-        need "Node.js $OLDEST_NODE or newer" nodejs false
+        need "Node.js $OLDEST_NODE or newer" "$(node_package)" false
     fi
 }
 

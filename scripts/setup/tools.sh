@@ -27,7 +27,6 @@ OPENTOFU=1.11.5
 OPENTOFU_PROVIDER=3.1.0
 ANSIBLE=13.4.0
 PYTHON_KUBERNETES=35.0.0
-PROVIDER_NODEJS=22.22.3
 DOCKERD_SUITE=trixie
 
 tools=$PWD/.cache/tools
@@ -195,10 +194,9 @@ other_clients() {
 
 pip_install() { .cache/python/bin/pip install --quiet --disable-pip-version-check --no-deps "$@"; }
 
-# An OpenID Connect provider, which needs a newer Node.js than the console's build.
+# An OpenID Connect provider.
 oidc_provider() {
     local target=.cache/programs/oidc sources=testbed/programs/oidc
-    conda_forge nodejs "nodejs=$PROVIDER_NODEJS"
     ! cmp -s "$sources/package-lock.json" "$target/installed" || return 0
 
     say "npm: installing the packages of $sources/package-lock.json"

@@ -40,4 +40,6 @@ pub use host::{Host, HostError, KillMode};
 pub use outside::Outside;
 pub use process::Output;
 pub use sys::SharedPage;
-pub use testbed::{OUTSIDE_ADDRESS, Testbed, TestbedConfig, TestbedError, cgroups, init_of, process_start};
+pub use testbed::{
+    OUTSIDE_ADDRESS, Testbed, TestbedConfig, TestbedError, cgroups, find_skein, init_of, process_start,
+};

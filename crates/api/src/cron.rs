@@ -256,7 +256,9 @@ mod tests {
         let zone = zone(name).unwrap();
         let first = schedule.next(time(after), &zone);
         let times = std::iter::successors(first, |due| schedule.next(*due, &zone)).take(count);
-        times.map(|due| due.to_zoned(zone.clone()).strftime("%a %m-%d %H:%M %z").to_string()).collect()
+        times
+            .map(|due| due.to_zoned_datetime(zone.clone()).strftime("%a %m-%d %H:%M %z").to_string())
+            .collect()
     }
 
     #[test]

@@ -151,7 +151,7 @@ fn check_bytes(value: &mut Value, path: &str, problems: &mut Decoded) {
         Ok(_) => *value = plain.into(),
         Err(error) => {
             let offset = match error {
-                DecodeError::InvalidByte(offset, _) | DecodeError::InvalidLastSymbol(offset, _) => offset,
+                DecodeError::InvalidByte(offset, _) | DecodeError::InvalidLastSymbol { offset, .. } => offset,
                 _ => plain.len(),
             };
             problems.report_mistyped.push(format!("{path}: illegal base64 data at input byte {offset}"));

@@ -272,7 +272,7 @@ fn create_job(
     let mut job = template::instantiate(&name, template.metadata(), template.spec().json());
     job.edit_meta().owner_references().push(template::controller_reference(cron));
 
-    let time = due.to_zoned(zone.clone()).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string();
+    let time = due.to_zoned_datetime(zone.clone()).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string();
     job.set_annotation(SCHEDULED_TIMESTAMP, &time.replace("+00:00", "Z"));
 
     let mut new = template::complete(cx, Job::KIND, cron.namespace(), job);

@@ -38,7 +38,7 @@ impl Proxies {
     /// Takes the values of the three variables. An empty value means no proxy.
     pub fn new(https: &str, http: &str, no_proxy: &str) -> Result<Proxies, HttpError> {
         for (variable, value) in [("HTTPS_PROXY", https), ("HTTP_PROXY", http)] {
-            let matcher = Matcher::builder().all(value).build();
+            let matcher = Matcher::builder().all(value).build_lossy();
             let proxy = matcher.intercept(&Uri::from_static("https://any"));
             let is_supported =
                 proxy.is_some_and(|proxy| matches!(proxy.uri().scheme_str(), Some("http" | "https")));
@@ -47,7 +47,7 @@ impl Proxies {
             }
         }
 
-        Ok(Proxies(Arc::new(Matcher::builder().https(https).http(http).no(no_proxy).build())))
+        Ok(Proxies(Arc::new(Matcher::builder().https(https).http(http).no(no_proxy).build_lossy())))
     }
 
     pub(crate) fn for_server(&self, server: &Uri) -> Option<Intercept> {

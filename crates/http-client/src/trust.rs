@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WantsClientCert, verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
@@ -57,7 +57,7 @@ impl Trust {
 
     /// No verification.
     pub fn any() -> Trust {
-        let algorithms = ring::default_provider().signature_verification_algorithms;
+        let algorithms = portable::tls::provider().signature_verification_algorithms;
         Trust { anchors: None, accepts_expired: false, algorithms }
     }
 
@@ -112,7 +112,7 @@ impl Trust {
 
     /// The TLS settings, up to the choice of a client certificate.
     pub fn builder(self) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-        ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        ClientConfig::builder_with_provider(portable::tls::provider())
             .with_safe_default_protocol_versions()
             .expect("ring supports the default protocol versions")
             .dangerous()

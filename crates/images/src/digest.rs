@@ -28,8 +28,16 @@ impl Digest {
     pub(crate) fn of_reader(mut reader: impl std::io::Read) -> std::io::Result<Self> {
         use sha2::Digest as _;
         let mut hasher = sha2::Sha256::new();
-        std::io::copy(&mut reader, &mut hasher)?;
-        Ok(Self(hasher.finalize().into()))
+        let mut buffer = vec![0; 64 << 10];
+
+        loop {
+            match reader.read(&mut buffer) {
+                Ok(0) => return Ok(Self(hasher.finalize().into())),
+                Ok(length) => hasher.update(&buffer[..length]),
+                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     /// The 64 hexadecimal digits: the blob's file name.

@@ -6,7 +6,6 @@ use api::Object;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rustls::client::verify_server_name;
-use rustls::crypto::ring::default_provider;
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
@@ -55,7 +54,7 @@ fn load_pair(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, String> {
 
     let key =
         PrivateKeyDer::from_pem_slice(key).map_err(|_| "tls.key contains no unencrypted PEM private key")?;
-    let key = default_provider()
+    let key = portable::tls::provider()
         .key_provider
         .load_private_key(key)
         .map_err(|_| "tls.key must be RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519")?;

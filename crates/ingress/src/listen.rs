@@ -1,7 +1,6 @@
 //! Accepts client connections, reads the PROXY protocol header, performs the TLS handshake, and serves HTTP/1 or
 //! HTTP/2 with client timeouts.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -154,7 +153,7 @@ impl ResolvesServerCert for CertificateResolver {
 /// The settings for the shared entrance.
 fn tls_config(proxy: Arc<Proxy>, port: u16) -> Result<Arc<ServerConfig>, rustls::Error> {
     let resolver = Arc::new(CertificateResolver { proxy, entrance: Entrance::Shared, port });
-    let builder = ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+    let builder = ServerConfig::builder_with_provider(portable::tls::provider());
     let mut config =
         builder.with_safe_default_protocol_versions()?.with_no_client_auth().with_cert_resolver(resolver);
     config.alpn_protocols = ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();
@@ -209,7 +208,7 @@ async fn serve_http(
         let proxy = proxy.clone();
         let client = client.clone();
         let request_guard = in_flight.begin();
-        async move { Ok::<_, Infallible>(request_guard.until_end_of(proxy.handle(request, &client).await)) }
+        async move { Ok::<_, !>(request_guard.until_end_of(proxy.handle(request, &client).await)) }
     });
 
     if !is_http2 {

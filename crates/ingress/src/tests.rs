@@ -9,7 +9,6 @@ mod rewrites;
 mod site;
 mod trusted_proxies;
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -222,7 +221,9 @@ impl TestProxy {
 
     /// Listens on a free port that stands for `port`. The routes apply once they have endpoints.
     fn listen(routes: Routes, port: Port) -> TestProxy {
-        let tls = rustls::ClientConfig::builder()
+        let tls = rustls::ClientConfig::builder_with_provider(portable::tls::provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
             .with_root_certificates(rustls::RootCertStore::empty())
             .with_no_client_auth();
         let proxy = Arc::new(Proxy::new(Dialer::new(&tls, 16), Box::new(|_| Box::pin(async { None })), 16));
@@ -482,7 +483,7 @@ async fn bodies_stream_full_duplex_with_grpc_trailers() {
         .unwrap();
         clock::spawn(connection);
 
-        let (mut sender, body) = Channel::<Bytes, Infallible>::new(1);
+        let (mut sender, body) = Channel::<Bytes, !>::new(1);
         let request = Request::post("http://a.test/echo").header("te", "trailers").body(body).unwrap();
         let mut response = client.send_request(request).await.unwrap().into_body();
         for word in ["one", "two"] {

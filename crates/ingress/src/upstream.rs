@@ -111,8 +111,7 @@ impl Dialer {
             let certificates = clock::blocking(|| rustls_native_certs::load_native_certs().certs).await;
             roots.add_parsable_certificates(certificates.unwrap_or_default());
 
-            let builder =
-                ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+            let builder = ClientConfig::builder_with_provider(portable::tls::provider());
             let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
             Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()).into())
         };
@@ -294,6 +293,7 @@ impl Endpoint {
 
 impl Lease {
     /// If the request was never sent, the error returns it to the caller.
+    #[expect(clippy::result_large_err, reason = "it is hyper's error")]
     pub async fn send(
         &mut self,
         request: Request<Upload>,

@@ -11,6 +11,7 @@ pub mod ignore;
 pub mod packages;
 pub mod splice;
 mod sys;
+pub mod tls;
 
 pub use sys::terminal_size;
 

@@ -64,19 +64,27 @@ macro_rules! name {
 
 name!(
     /// A pod's UID, which names its directories, cgroup and namespaces.
-    PodUid, "pod uid", 63
+    PodUid,
+    "pod uid",
+    63
 );
 name!(
     /// A container's name within its pod.
-    ContainerName, "container name", 63
+    ContainerName,
+    "container name",
+    63
 );
 name!(
     /// A volume's name within its pod.
-    VolumeName, "volume name", 63
+    VolumeName,
+    "volume name",
+    63
 );
 name!(
     /// The ID of a Docker-style container.
-    DockerId, "container ID", 64
+    DockerId,
+    "container ID",
+    64
 );
 
 fn is_name(text: &str, max: usize) -> bool {

@@ -5,12 +5,10 @@
 //! the calling process. That is sound only in a single-threaded process that exits afterwards, so this module
 //! must run before any thread or tokio runtime exists.
 //!
-//! Workarounds for libcontainer 0.7, tested in `crates/runtime/tests/kernel`:
+//! Workarounds for libcontainer 0.9, tested in `crates/runtime/tests/kernel`:
 //!
 //! - Its `exec` applies no seccomp filter, so our executor installs the container's just before `execve`. It
 //!   keeps `CAP_SYS_ADMIN` until then, so that setuid programs work.
-//! - With `noNewPrivileges: false`, it installs the filter after dropping capabilities, and fails with
-//!   EACCES. The field is omitted.
 //! - A program that fails with ENOEXEC would exit with 255 and no message. The executor reports it, and exits
 //!   with 126.
 //! - It requests all capabilities, and fails if the agent lacks one. Only those that the agent holds are
@@ -38,7 +36,6 @@ use serde_json::{Value, json};
 
 use images::files;
 
-use crate::cgroup::CgroupVersion;
 use args::{Command, Invocation, RuntimeFiles};
 use executor::ContainerExecutor;
 
@@ -105,7 +102,7 @@ fn create(root: &Path, id: &str, bundle: &Path, files: &RuntimeFiles) -> Result<
     let uid = process.map(|process| process.user().uid());
     chown_output_pipes(uid)?;
 
-    let container = builder(root, id, files)?
+    let (container, _) = builder(root, id, files)?
         .with_executor(ContainerExecutor::for_init())
         .as_init(bundle)
         .with_systemd(false)
@@ -136,7 +133,7 @@ fn chown_output_pipes(uid: Option<u32>) -> Result<(), OciError> {
 /// Marks a configuration whose masked seccomp conditions are already in libcontainer's order.
 const REORDERED_ANNOTATION: &str = "dev.skein.seccomp-reordered";
 
-/// libcontainer 0.7 reads `valueTwo` of a masked comparison as the mask and `value` as the datum, the reverse
+/// libcontainer 0.9 reads `valueTwo` of a masked comparison as the mask and `value` as the datum, the reverse
 /// of the OCI specification, runc and crun. This swaps them once per configuration, even if `create` is
 /// repeated.
 fn swap_masked_conditions(config: &Path) -> Result<(), OciError> {
@@ -179,25 +176,9 @@ fn exec(root: &Path, id: &str, process_file: &Path, files: &RuntimeFiles) -> Res
         .as_tenant()
         .with_detach(true)
         .with_process(Some(process_file))
-        .with_sub_cgroup(nested_cgroup(&container, &spec))
         .build()?;
 
     Ok(())
-}
-
-/// On cgroup v2, the nested cgroup that the container's first process has moved to, as systemd and Docker do. Their
-/// container's own cgroup enables controllers for its children, and then cannot hold processes.
-fn nested_cgroup(container: &Container, spec: &Spec) -> Option<String> {
-    if CgroupVersion::of_host()? != CgroupVersion::V2 {
-        return None;
-    }
-
-    let cgroups = std::fs::read_to_string(format!("/proc/{}/cgroup", container.pid()?)).ok()?;
-    // `0::` introduces the cgroup in the v2 hierarchy.
-    let current = Path::new(cgroups.lines().find_map(|line| line.strip_prefix("0::"))?);
-    let nested = current.strip_prefix(spec.linux().as_ref()?.cgroups_path().as_ref()?).ok()?;
-
-    nested.to_str().filter(|nested| !nested.is_empty()).map(String::from)
 }
 
 fn kill(root: &Path, id: &str, signal: &str) -> Result<(), OciError> {
@@ -249,8 +230,8 @@ fn load(root: &Path, id: &str) -> Result<Container, OciError> {
     Ok(Container::load(directory)?)
 }
 
-/// Part of the prefix that libcontainer adds to the executor's error messages.
-const EXECUTOR_PREFIX: &str = "error in executing process : ";
+/// What libcontainer puts before the error of the container's process, and so of the executor.
+const EXECUTOR_PREFIX: &str = "exec process failed with error ";
 
 /// Formats an error chain without the duplicates from transparent wrappers. A message from the executor is
 /// shown on its own.
@@ -306,7 +287,7 @@ mod tests {
     #[test]
     fn missing_command_reports_the_executors_message() {
         let message = format!("\"nosuch\" {}", executor::NOT_FOUND_TEXT);
-        let wrapped_message = format!("exec process failed with error {EXECUTOR_PREFIX}{message}");
+        let wrapped_message = format!("failed to create container: exec process failed with error {message}");
         assert_eq!(format_error(&std::io::Error::other(wrapped_message)), message);
         assert_eq!(format_error(&OciError::Multithreaded), OciError::Multithreaded.to_string());
     }

@@ -101,9 +101,9 @@ pub fn reset_signals() -> io::Result<()> {
     Ok(SigSet::empty().thread_set_mask()?)
 }
 
-/// Takes ownership of a descriptor that `recvmsg` or `accept4` has just returned.
+/// Takes ownership of a descriptor that `recvmsg` has just returned.
 pub fn adopt_fd(fd: std::os::fd::RawFd) -> OwnedFd {
-    // SAFETY: called once for each descriptor from an SCM_RIGHTS message or `accept4`, which nothing else owns.
+    // SAFETY: called once for each descriptor from an SCM_RIGHTS message, which nothing else owns.
     unsafe { OwnedFd::from_raw_fd(fd) }
 }
 

@@ -129,13 +129,9 @@ impl Scenario {
 /// Reads UTF-8, or UTF-16 with a byte order mark.
 fn read_text(path: &Path) -> std::io::Result<String> {
     let bytes = fs::read(path)?;
-    let utf16_text = |unit: fn([u8; 2]) -> u16| {
-        String::from_utf16(&bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect::<Vec<_>>())
-            .ok()
-    };
     let text = match bytes.as_slice() {
-        [0xff, 0xfe, ..] => utf16_text(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16_text(u16::from_be_bytes),
+        [0xff, 0xfe, ..] => String::from_utf16le(&bytes).ok(),
+        [0xfe, 0xff, ..] => String::from_utf16be(&bytes).ok(),
         _ => String::from_utf8(bytes.clone()).ok(),
     };
 

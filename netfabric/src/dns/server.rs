@@ -321,7 +321,8 @@ fn records_response(
             record_set.services.iter().filter_map(service).collect()
         }
         RecordType::TXT => {
-            record_set.text.iter().map(|text| RData::TXT(TXT::new(vec![(*text).into()]))).collect()
+            let texts = record_set.text.iter().filter_map(|text| TXT::try_from(text.to_string()).ok());
+            texts.map(RData::TXT).collect()
         }
         RecordType::PTR => record_set
             .pointers

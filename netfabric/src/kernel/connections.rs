@@ -7,7 +7,7 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use netlink_sys::protocols::NETLINK_NETFILTER;
+use libc::NETLINK_NETFILTER;
 use socket2::{Domain, Socket, Type};
 
 use super::conntrack::{self, FlowFilter, TcpState, TranslatedConnection};

@@ -6,14 +6,14 @@ use std::fmt::Display;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
-use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
+use libc::{NETLINK_NETFILTER, NETLINK_ROUTE};
 use netlink_packet_route::address::AddressMessage;
 use netlink_packet_route::link::LinkMessage;
 use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourMessage};
 use netlink_packet_route::route::RouteMessage;
 use netlink_packet_route::rule::RuleMessage;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
-use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
+use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
 
 use super::observe::Indexes;
 use super::rtnl::addresses::read_address;

@@ -4,11 +4,10 @@
 //! The agent's runtime would not do: a socket belongs to the network namespace of the thread that opened it.
 //! Pitfalls:
 //!
-//! - The crate's request for one interface asks for no acknowledgement, and hangs if the response cannot be
-//!   decoded. Ours asks for one, with a timeout, because ENOBUFS can drop it.
+//! - A dump fails as a whole if its objects change meanwhile, or if one of them cannot be decoded. Ours is repeated in the
+//!   first case, and skips that object in the second. Each request has a timeout, because ENOBUFS can drop its response.
 //! - `netlink-packet-netfilter` drops the nested flag of attributes that it does not know, such as
 //!   `CTA_FILTER`, so that request uses raw attributes.
-//! - The destination of a VXLAN forwarding entry is decoded as bytes, because its family is `AF_BRIDGE`.
 //! - Creating a veth pair with the peer already up fails with ENOTCONN.
 //! - Setting a MAC address, even to the same value, flushes permanent neighbors too.
 //! - The notification for a deleted permanent neighbor lacks the permanent flag.
@@ -21,9 +20,11 @@ pub(crate) mod rules;
 
 use std::future::Future;
 use std::io;
+use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::{Stream, TryStreamExt};
+use futures_util::{Stream, StreamExt};
+use rtnetlink::proto::NetlinkProtoError;
 use rtnetlink::{Error, Handle};
 use tokio::runtime::{Builder, Runtime};
 
@@ -65,10 +66,39 @@ impl Routing {
         response.map_err(|_| timed_out())?.map_err(into_io)
     }
 
-    /// Sends a dump request and collects all responses.
-    fn collect<T>(&self, responses: impl Stream<Item = Result<T, Error>>) -> io::Result<Vec<T>> {
-        self.execute(responses.try_collect())
+    /// Sends a dump request, and collects all responses.
+    fn collect<T, S: Stream<Item = Result<T, Error>>>(&self, dump: impl Fn() -> S) -> io::Result<Vec<T>> {
+        self.execute(consistent_dump(dump))
     }
+}
+
+async fn consistent_dump<T, S: Stream<Item = Result<T, Error>>>(
+    dump: impl Fn() -> S,
+) -> Result<Vec<T>, Error> {
+    loop {
+        match decodable(dump()).await {
+            Err(Error::IncompleteDump) => {}
+            // The kernel is still sending the rest of the interrupted dump.
+            Err(Error::NetlinkError(error)) if error.code == -libc::EBUSY => {}
+            result => return result,
+        }
+    }
+}
+
+/// Skips the objects that cannot be decoded, which other programs or newer kernels may have.
+async fn decodable<T>(responses: impl Stream<Item = Result<T, Error>>) -> Result<Vec<T>, Error> {
+    let mut responses = pin!(responses);
+    let mut objects = Vec::new();
+
+    while let Some(response) = responses.next().await {
+        match response {
+            Ok(object) => objects.push(object),
+            Err(Error::NetlinkProtoError(NetlinkProtoError::MalformedMessage { .. })) => {}
+            Err(error) => return Err(error),
+        }
+    }
+
+    Ok(objects)
 }
 
 fn timed_out() -> io::Error {
@@ -88,11 +118,12 @@ fn into_io(error: Error) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use bytes::BytesMut;
-    use netlink_packet_core::{DefaultNla, NetlinkMessage, NetlinkPayload};
+    use futures_util::{FutureExt, stream};
     use netlink_packet_route::RouteNetlinkMessage;
     use netlink_packet_route::link::{LinkAttribute, LinkMessage};
-    use rtnetlink::proto::{NetlinkCodec, NetlinkMessageCodec};
+    use rtnetlink::packet_core::{DefaultNla, Emitable, ErrorMessage, NetlinkMessage, NetlinkPayload};
+    use rtnetlink::proto::{Decoded, NetlinkCodec, NetlinkMessageCodec};
+    use rtnetlink::sys::SocketAddr;
 
     use super::*;
 
@@ -106,24 +137,43 @@ mod tests {
         message.attributes.push(LinkAttribute::IfName(name.to_owned()));
         message.attributes.push(LinkAttribute::Other(DefaultNla::new(kind, vec![0; size])));
 
-        let mut message = NetlinkMessage::from(RouteNetlinkMessage::NewLink(message));
-        message.finalize();
-
-        let mut bytes = vec![0; message.buffer_len()];
-        message.serialize(&mut bytes);
+        let mut bytes = Vec::new();
+        NetlinkMessage::from(RouteNetlinkMessage::NewLink(message)).emit(&mut bytes).unwrap();
         bytes
     }
 
-    /// The names in a datagram as the connection decodes it.
-    fn decoded(datagram: &[Vec<u8>]) -> Vec<String> {
-        let mut bytes = BytesMut::from(datagram.concat().as_slice());
-        let next = || NetlinkCodec::decode::<RouteNetlinkMessage>(&mut bytes).unwrap();
-        let names = std::iter::from_fn(next).map(|message| match message.payload {
-            NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewLink(link)) => links::read_link(&link).name,
+    /// The names in a dump of these messages.
+    fn decoded(messages: &[Vec<u8>]) -> Vec<String> {
+        let response = |bytes: &Vec<u8>| match NetlinkCodec::decode(bytes).unwrap().unwrap().0 {
+            Decoded::Message(NetlinkMessage {
+                payload: NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewLink(link)),
+                ..
+            }) => Ok(links::read_link(&link).name),
+            Decoded::Malformed { header, error } => {
+                let source = SocketAddr::new(0, 0);
+                Err(Error::NetlinkProtoError(NetlinkProtoError::MalformedMessage { header, source, error }))
+            }
             other => panic!("{other:?}"),
-        });
+        };
 
-        names.collect()
+        consistent_dump(|| stream::iter(messages.iter().map(response))).now_or_never().unwrap().unwrap()
+    }
+
+    #[test]
+    fn interrupted_dump_is_repeated() {
+        let refusal = |code: i32| Error::NetlinkError(ErrorMessage::new(-code, Vec::new(), Vec::new()));
+        let result_of = |dumps: Vec<Vec<Result<u8, Error>>>| {
+            let dumps = std::cell::RefCell::new(dumps.into_iter());
+            consistent_dump(|| stream::iter(dumps.borrow_mut().next().unwrap())).now_or_never().unwrap()
+        };
+
+        let dumps = vec![
+            vec![Ok(1), Err(Error::IncompleteDump)],
+            vec![Err(refusal(libc::EBUSY))],
+            vec![Ok(2), Ok(3)],
+        ];
+        assert_eq!(result_of(dumps).unwrap(), [2, 3]);
+        assert!(result_of(vec![vec![Err(refusal(libc::EPERM))]]).is_err());
     }
 
     #[test]

@@ -21,8 +21,8 @@ const KERNEL_BUFFER_BYTES: usize = 4 << 20;
 /// An unparsed message.
 pub type RawMessage<'a> = NetlinkBuffer<&'a [u8]>;
 
-fn open(protocol: isize, groups: u32) -> io::Result<Socket> {
-    let mut socket = Socket::new(protocol)?;
+fn open(protocol: i32, groups: u32) -> io::Result<Socket> {
+    let socket = Socket::new(protocol)?;
     let _ = setsockopt(&socket, sockopt::RcvBufForce, &KERNEL_BUFFER_BYTES);
     socket.bind(&SocketAddr::new(0, groups))?;
     Ok(socket)
@@ -36,9 +36,9 @@ pub struct Listener {
 
 impl Listener {
     /// Subscribes to the groups in this bit mask, in the calling thread's network namespace and runtime.
-    pub fn open(protocol: isize, groups: u32) -> io::Result<Self> {
+    pub fn open(protocol: i32, groups: u32) -> io::Result<Self> {
         let socket = open(protocol, groups)?;
-        socket.set_non_blocking(true)?;
+        socket.set_nonblocking(true)?;
         Ok(Self { socket: async_socket(socket)? })
     }
 
@@ -53,13 +53,12 @@ impl Listener {
 
     /// Reads all pending messages. An error means that some were lost.
     pub fn drain(&self, mut handle: impl FnMut(RawMessage<'_>)) -> io::Result<()> {
-        let mut buffer = Vec::with_capacity(READ_BUFFER_BYTES);
+        let mut buffer = vec![0; READ_BUFFER_BYTES];
         let mut result = Ok(());
         loop {
-            buffer.clear();
             match self.socket.get_ref().recv(&mut buffer, 0) {
-                Ok(_) => {
-                    for message in messages(&buffer) {
+                Ok(length) => {
+                    for message in messages(&buffer[..length]) {
                         handle(message);
                     }
                 }
@@ -80,7 +79,7 @@ pub struct Requester {
 
 impl Requester {
     /// Opens a socket in the network namespace of the calling thread.
-    pub fn open(protocol: isize) -> io::Result<Self> {
+    pub fn open(protocol: i32) -> io::Result<Self> {
         Ok(Self { socket: open(protocol, 0)?, sequence: Cell::new(1) })
     }
 
@@ -106,12 +105,13 @@ impl Requester {
         request.serialize(&mut bytes);
         self.socket.send(&bytes, 0)?;
 
-        let mut buffer = Vec::with_capacity(READ_BUFFER_BYTES);
+        let mut buffer = vec![0; READ_BUFFER_BYTES];
         loop {
-            buffer.clear();
-            self.socket.recv(&mut buffer, 0)?;
+            let length = self.socket.recv(&mut buffer, 0)?;
 
-            for response in messages(&buffer).filter(|response| response.sequence_number() == sequence) {
+            for response in
+                messages(&buffer[..length]).filter(|response| response.sequence_number() == sequence)
+            {
                 match response.message_type() {
                     NLMSG_ERROR => return ack_result(&response),
                     NLMSG_DONE => return Ok(()),

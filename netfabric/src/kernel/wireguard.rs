@@ -2,6 +2,7 @@
 
 use std::io;
 
+use libc::NETLINK_GENERIC;
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP, NetlinkMessage, NetlinkPayload};
 use netlink_packet_generic::GenlMessage;
 use netlink_packet_generic::ctrl::nlas::GenlCtrlAttrs;
@@ -10,7 +11,6 @@ use netlink_packet_wireguard::{
     WireguardAddressFamily, WireguardAllowedIp, WireguardAllowedIpAttr, WireguardAttribute, WireguardCmd,
     WireguardMessage, WireguardPeer, WireguardPeerAttribute, WireguardPeerFlags,
 };
-use netlink_sys::protocols::NETLINK_GENERIC;
 use nix::sched::{CloneFlags, unshare};
 
 use super::rtnl::{Routing, links};

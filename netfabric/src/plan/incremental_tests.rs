@@ -1,6 +1,7 @@
 //! Tests that an incremental planner makes the same plans as a fresh one, and examines only what has changed.
 
 use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 
 use proptest::collection::{btree_set, vec};
 use proptest::option;
@@ -103,8 +104,11 @@ fn apply(state: &mut Desired, change: Change) {
             state.dead_blocks = &state.dead_blocks ^ &["10.42.3.0/24".parse().unwrap()].into()
         }
         Change::Toggle(which) => {
-            let allowed =
-                vec![Allowed { peers: vec![pod(9).address..=pod(9).address], proxies: false, ports: None }];
+            let allowed = vec![Allowed {
+                peers: vec![RangeInclusive::new(pod(9).address, pod(9).address)],
+                proxies: false,
+                ports: None,
+            }];
             toggle(
                 &mut state.filters,
                 Filter { pod: pod(which + 5).address, direction: Direction::Ingress, allowed },

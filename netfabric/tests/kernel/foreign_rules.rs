@@ -1,8 +1,8 @@
 //! Tests with rules that iptables or a newer nft has written.
 
+use libc::NETLINK_NETFILTER;
 use netfabric::{Condition, Fabric, FabricConfig, Hook};
 use netlink_sys::Socket;
-use netlink_sys::protocols::NETLINK_NETFILTER;
 
 use crate::harness::{Netns, VIP, World};
 

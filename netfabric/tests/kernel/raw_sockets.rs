@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::ops::RangeInclusive;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
@@ -167,7 +168,11 @@ async fn networks_and_policies_hold_for_crafted_packets() {
         interface: Default::default(),
     });
 
-    let allowed = vec![Allowed { peers: vec![friend.address..=friend.address], proxies: true, ports: None }];
+    let allowed = vec![Allowed {
+        peers: vec![RangeInclusive::new(friend.address, friend.address)],
+        proxies: true,
+        ports: None,
+    }];
     desired.filters.push(Filter { pod: protected.address, direction: Direction::Ingress, allowed });
     let fabric = world.nodes[0].fabric.as_mut().unwrap();
     assert_eq!(fabric.reconcile(desired.into()).await.failures, []);

@@ -1,6 +1,7 @@
 //! Tests with tables that an administrator has saved, or that an earlier release has left.
 
 use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -93,7 +94,7 @@ fn filter(pod: Ipv4Addr, direction: Direction) -> Filter {
     let ports = vec![(6, 80..=80), (6, 8000..=8080), (17, 53..=53), (132, 0..=65_535)];
     let allowed = vec![
         Allowed {
-            peers: vec![Ipv4Addr::UNSPECIFIED..=Ipv4Addr::BROADCAST],
+            peers: vec![RangeInclusive::new(Ipv4Addr::UNSPECIFIED, Ipv4Addr::BROADCAST)],
             proxies: true,
             ports: Some(ports),
         },

@@ -483,7 +483,7 @@ mod tests {
     use super::*;
 
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     /// Bytes with a pattern that `has_pattern` can verify.
     fn patterned(length: usize, seed: u8) -> Shared {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raft_store::*;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::faults::{FaultMix, NODES, change_members};
 use crate::volatile;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use raft_store::check::linear::{Action, Operation};
 use raft_store::*;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::world::{Event, World};
 

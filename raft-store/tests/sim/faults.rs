@@ -5,7 +5,7 @@ use prost::Message as _;
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft_store::autopilot::{Candidate, Next};
 use raft_store::*;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::world::{Event, Faults, World};
 

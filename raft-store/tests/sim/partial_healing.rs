@@ -1,7 +1,7 @@
 //! The phase in which a quorum and the links within it are healed, while every other node stays broken in its
 //! own way.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::faults::{NODES, crash_and_restart};
 use crate::world::{Event, World};

@@ -1,7 +1,7 @@
 //! Scenarios in which syncs take longer than an election timeout.
 
 use raft_store::*;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::scenarios::{grow_and_open_session, is_applied, put, settle};
 use crate::world::{Event, World};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use raft_store::check::watch::WatcherState;
 use raft_store::timing::{HISTORY_MS, HISTORY_SAMPLE_MS};
 use raft_store::{Entry, Key, Revision, View};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::scenarios;
 use crate::world::World;

@@ -18,7 +18,7 @@ use std::fmt::Write as _;
 use raft_store::sim_disk::MemDisk;
 use raft_store::*;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::checks::Checks;
 use crate::clients::Clients;

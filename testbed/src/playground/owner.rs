@@ -11,7 +11,6 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use serde_json::{Value, json};
 
@@ -124,7 +123,7 @@ impl Owner {
                 let spec = ForwardSpec { name: format!("port {port}"), address, port, preferred_port: port };
                 json!(self.forwards.lock().open(&self.cluster, spec, local)?)
             }
-            Request::Inject(fault) => json!(self.cluster.inject(fault, &mut SmallRng::from_os_rng())?),
+            Request::Inject(fault) => json!(self.cluster.inject(fault, &mut rand::make_rng::<SmallRng>())?),
             Request::Down => json!(std::process::id()),
         })
     }

@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::model::Setting;
 use super::script::{Action, Script};

@@ -76,13 +76,20 @@ impl Kind {
     }
 }
 
-#[derive(Clone)]
 pub struct User {
     pub model: Model,
     pub script: Script,
     /// Seeded for each step.
     pub rng: StdRng,
     setting: Setting,
+}
+
+/// The generator cannot be cloned, and need not be.
+impl Clone for User {
+    fn clone(&self) -> User {
+        let rng = StdRng::seed_from_u64(0);
+        User { model: self.model.clone(), script: self.script.clone(), rng, setting: self.setting }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

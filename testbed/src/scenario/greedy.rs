@@ -143,7 +143,7 @@ pub fn tls_config(roots_pem: &str) -> io::Result<rustls::ClientConfig> {
         roots.add(certificate.map_err(io::Error::other)?).map_err(io::Error::other)?;
     }
 
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = portable::tls::provider();
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?

@@ -94,10 +94,11 @@ pub fn find_skein() -> Option<PathBuf> {
     env::var_os("SKEIN_BIN").map(PathBuf::from).or_else(sibling).or_else(on_path)?.canonicalize().ok()
 }
 
-/// Finds a binary in the same build profile, or else in the other one. Tests run from `target/PROFILE/deps`.
+/// Finds a binary in the same build profile, or else in the other one. Tests run from `target/PROFILE/build/PACKAGE/HASH/out`.
 fn find_near(exe: &Path, name: &str) -> Option<PathBuf> {
     let exe_directory = exe.parent()?;
-    let profile = if exe_directory.ends_with("deps") { exe_directory.parent()? } else { exe_directory };
+    let profile =
+        if exe_directory.ends_with("out") { exe_directory.ancestors().nth(4)? } else { exe_directory };
     let target = profile.parent()?;
     let candidates = [profile.to_owned(), target.join("release"), target.join("debug")];
     candidates.into_iter().map(|directory| directory.join(name)).find(|path| path.is_file())

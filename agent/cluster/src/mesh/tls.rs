@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent_cores::timing;
+use portable::tls::provider;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
@@ -52,10 +53,6 @@ pub fn no_such_protocol() -> quinn::TransportErrorCode {
 
 /// The error for a peer whose key is not on the member list.
 pub const UNKNOWN_KEY_MESSAGE: &str = "this key does not belong to any node of the cluster";
-
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
-}
 
 fn tls_error(error: impl std::fmt::Display) -> MeshError {
     MeshError::Tls(error.to_string())

@@ -2,7 +2,6 @@
 //! whether this node has a ready endpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -179,7 +178,7 @@ async fn serve(stream: TcpStream, port: u16, shared: &Shared) {
     let Some(check) = shared.checks.borrow().get(&port).cloned() else { return };
     let is_serving = !*shared.is_removed.borrow();
 
-    let service = service_fn(move |_| std::future::ready(Ok::<_, Infallible>(response(&check, is_serving))));
+    let service = service_fn(move |_| std::future::ready(Ok::<_, !>(response(&check, is_serving))));
     let connection = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
 
     // A client's failure concerns only itself.

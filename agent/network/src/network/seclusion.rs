@@ -91,6 +91,8 @@ fn admit_only(filters: &mut Vec<Filter>, pod: Ipv4Addr, peers: &BTreeSet<Ipv4Add
 
 #[cfg(test)]
 mod tests {
+    use std::ops::RangeInclusive;
+
     use super::*;
 
     #[test]
@@ -102,12 +104,12 @@ mod tests {
         let mut filters = vec![Filter {
             pod: address(1),
             direction: Direction::Ingress,
-            allowed: allowed(vec![address(5)..=address(20)], true),
+            allowed: allowed(vec![RangeInclusive::new(address(5), address(20))], true),
         }];
         admit_only(&mut filters, address(1), &peers);
         admit_only(&mut filters, address(9), &peers);
 
-        assert_eq!(filters[0].allowed, allowed(vec![address(9)..=address(9)], false));
+        assert_eq!(filters[0].allowed, allowed(vec![RangeInclusive::new(address(9), address(9))], false));
         assert_eq!(filters[1].allowed[0].peers, [address(1)..=address(1), address(9)..=address(9)]);
     }
 }

@@ -139,7 +139,7 @@ impl Certificates {
         let read_error = |error: &dyn std::fmt::Display| PkiError::Parse(error.to_string());
         let roots = pki::root_store(ca_certificate)?;
 
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = portable::tls::provider();
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
             .allow_unauthenticated()
             .build()

@@ -6,7 +6,6 @@ mod closable;
 mod dropped_keys;
 mod sockets;
 
-use std::convert::Infallible;
 use std::fs::{File, TryLockError};
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
@@ -390,7 +389,7 @@ fn tls_config(
     credential: &Credential,
     with_store: bool,
 ) -> Result<rustls::ServerConfig, rustls::Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = portable::tls::provider();
     let mut config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(Arc::new(certificates.clone()))
@@ -513,7 +512,7 @@ where
         let in_flight = request_counter.begin();
         let span = request_span::new(&request);
         let response = request_span::run(span, handler(user(), request));
-        async move { Ok::<_, Infallible>(in_flight.until_end_of(response.await)) }
+        async move { Ok::<_, !>(in_flight.until_end_of(response.await)) }
     });
 
     let mut builder = Builder::new(StreamExecutor { unread_timeout: unread_limit });

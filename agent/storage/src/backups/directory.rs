@@ -3,7 +3,6 @@
 //! restic talks its REST protocol to a [`Tunnel`] on the loopback address, which carries each connection over the mesh.
 //! The directory's node answers it in [`serve`], and sees only encrypted files.
 
-use std::convert::Infallible;
 use std::io::{self, SeekFrom};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -99,7 +98,7 @@ type HttpResponse = Response<UnsyncBoxBody<Bytes, io::Error>>;
 /// Answers the requests of one connection from the repository in `root`.
 pub async fn serve(root: &Path, connection: impl AsyncRead + AsyncWrite + Unpin) {
     let service = hyper::service::service_fn(|request| async {
-        Ok::<_, Infallible>(handle(root, request).await.unwrap_or_else(|error| {
+        Ok::<_, !>(handle(root, request).await.unwrap_or_else(|error| {
             let code = match error.kind() {
                 io::ErrorKind::NotFound => return status_response(StatusCode::NOT_FOUND),
                 io::ErrorKind::StorageFull => StatusCode::INSUFFICIENT_STORAGE,

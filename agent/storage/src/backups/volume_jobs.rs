@@ -2,7 +2,6 @@
 
 pub mod instant;
 
-use std::convert::Infallible;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -32,7 +31,7 @@ pub fn confined_restic(mut args: impl Iterator<Item = String>) -> ExitCode {
     ExitCode::FAILURE
 }
 
-fn exec_restic(directory: &Path, args: impl Iterator<Item = String>) -> io::Result<Infallible> {
+fn exec_restic(directory: &Path, args: impl Iterator<Item = String>) -> io::Result<!> {
     let none = None::<&str>;
     let no_links = MsFlags::from_bits_retain(nix::libc::MS_NOSYMFOLLOW);
 

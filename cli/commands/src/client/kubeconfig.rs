@@ -262,7 +262,7 @@ fn tls(
     has_token: bool,
     plugin: Option<Arc<Plugin>>,
 ) -> Result<ClientConfig, String> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(portable::tls::provider());
     let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     let builder = builder.with_root_certificates(roots);
 

@@ -139,7 +139,7 @@ fn certified_key(status: &Status) -> Option<CertifiedKey> {
     let chain = chain.collect::<Result<Vec<_>, _>>().ok()?;
     let key = PrivateKeyDer::from_pem_slice(status.client_key_data.as_bytes()).ok()?;
 
-    CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider()).ok()
+    CertifiedKey::from_der(chain, key, &portable::tls::provider()).ok()
 }
 
 /// A plugin and its latest credential.

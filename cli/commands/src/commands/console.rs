@@ -44,7 +44,7 @@ impl Console {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         if let Err(cause) = crate::binary::current().console {
             return Err(CommandError::Failed(format!(
-                "this binary was built without the web console: {cause}\n  install Node.js 18 or newer and npm, \
+                "this binary was built without the web console: {cause}\n  install Node.js 26 or newer and npm, \
                  then build skein again with SKEIN_CONSOLE=required in the environment"
             )));
         }

@@ -94,7 +94,8 @@ enum Moment {
 fn moment(text: &str) -> Result<Moment, String> {
     let unix = text.parse().ok().filter(|seconds| *seconds >= 1e9);
     let unix = unix.and_then(|seconds| jiff::SignedDuration::try_from_secs_f64(seconds).ok());
-    let local = || text.parse::<jiff::civil::DateTime>().ok()?.to_zoned(jiff::tz::TimeZone::system()).ok();
+    let local =
+        || text.parse::<jiff::civil::DateTime>().ok()?.to_zoned_datetime(jiff::tz::TimeZone::system()).ok();
     let parsed_moment = match unix {
         Some(since_1970) => Timestamp::from_duration(since_1970).ok().map(Moment::At),
         None if let Ok(seconds) = seconds(text) => Some(Moment::SecondsAgo(seconds)),

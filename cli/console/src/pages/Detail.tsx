@@ -45,7 +45,7 @@ export function Detail<T extends ApiObject>({ resource, route, section, title, a
   const { namespace, name } = route;
   const { items, state, message } = useCollection(resource, { ...named(route), asTable });
   // A deleted object stays on the page, so that its last logs can still be read.
-  const last = useRef<T>();
+  const last = useRef<T>(undefined);
   const object = (last.current = items[0] ?? last.current);
   const isDeleted = state === "live" && items.length === 0;
   const { diagnosis, note } = useDiagnosis(resource, items[0]?.metadata, true);

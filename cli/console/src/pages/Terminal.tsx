@@ -30,7 +30,7 @@ function connect(element: HTMLElement, path: string, report: (state: Health) => 
   const observer = new ResizeObserver(() => fit.fit());
   observer.observe(element);
   const onOpen = (socket: WebSocket) => {
-    const send = (data: string | Uint8Array) => socket.readyState === WebSocket.OPEN && socket.send(data);
+    const send = (data: string | Uint8Array<ArrayBuffer>) => socket.readyState === WebSocket.OPEN && socket.send(data);
     const sendSize = () => send(JSON.stringify({ width: emulator.cols, height: emulator.rows }));
     emulator.onData((text) => send(new TextEncoder().encode(text)));
     emulator.onBinary((text) => send(Uint8Array.from(text, (character) => character.charCodeAt(0))));

@@ -164,7 +164,7 @@ function createPlot(element: HTMLElement, field: Field, onHover: (index?: number
 
 function Chart({ title, field, samples, limit }: { title: string; field: Field; samples: Sample[]; limit: number }) {
   const element = useRef<HTMLDivElement>(null);
-  const plot = useRef<Plot>();
+  const plot = useRef<Plot>(undefined);
   const [hovered, setHovered] = useState<number>();
   const isDark = useIsDark();
   useLayoutEffect(() => {

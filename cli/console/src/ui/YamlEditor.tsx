@@ -100,7 +100,7 @@ function createView(host: HTMLElement, props: Props, onUpdate: (update: ViewUpda
 export function YamlEditor(props: Props) {
   const { value, readOnly } = props;
   const host = useRef<HTMLDivElement>(null);
-  const view = useRef<EditorView>();
+  const view = useRef<EditorView>(undefined);
   const latest = useRef(props);
   latest.current = props;
 

@@ -1,6 +1,6 @@
 //! Generates create requests that combine every setting which has an effect.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use serde_json::{Map, Value, json};

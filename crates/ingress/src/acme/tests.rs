@@ -1,8 +1,6 @@
 //! Tests of the ACME schedules, and of the client against a mock CA behind a mock HTTP proxy. The cluster tests
 //! use a real CA.
 
-use std::convert::Infallible;
-
 use api::Object;
 use api::typed::Acme;
 use base64::Engine;
@@ -39,7 +37,10 @@ impl Mock {
     async fn start(respond: Respond) -> (BufferedClient, Mock) {
         let pair = rcgen::generate_simple_self_signed(["ca.test".into()]).unwrap();
         let key = rustls_pki_types::PrivateKeyDer::Pkcs8(pair.signing_key.serialize_der().into());
-        let tls = rustls::ServerConfig::builder().with_no_client_auth();
+        let tls = rustls::ServerConfig::builder_with_provider(portable::tls::provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth();
         let tls = Arc::new(tls.with_single_cert(vec![pair.cert.der().clone()], key).unwrap()).into();
         let mock = Mock { respond, tls, targets: Arc::default() };
 
@@ -61,7 +62,7 @@ impl Mock {
         (client_trusting(proxies, &STANDARD.encode(pair.cert.pem())).await.unwrap(), mock)
     }
 
-    fn proxy(&self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+    fn proxy(&self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, !> {
         assert_eq!(request.headers()["proxy-authorization"], "Basic dXNlcjpwdw==");
         if request.method() != Method::CONNECT {
             return self.answer(&request);
@@ -78,7 +79,7 @@ impl Mock {
         Ok(Response::default())
     }
 
-    fn answer(&self, request: &Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+    fn answer(&self, request: &Request<Incoming>) -> Result<Response<Full<Bytes>>, !> {
         let target = request.uri().to_string();
         let mut targets = self.targets.lock();
         let (status, headers, body) = (self.respond)(&target, &targets);

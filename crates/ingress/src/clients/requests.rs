@@ -119,7 +119,6 @@ impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Stream
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
 
     use bytes::Bytes;
     use http_body_util::{BodyExt, Empty};
@@ -134,12 +133,12 @@ mod tests {
 
     impl Body for Chunks {
         type Data = Bytes;
-        type Error = Infallible;
+        type Error = !;
 
         fn poll_frame(
             mut self: Pin<&mut Self>,
             _: &mut Context<'_>,
-        ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
             let Some(remaining) = self.0.checked_sub(1) else { return Poll::Pending };
             self.0 = remaining;
             Poll::Ready(Some(Ok(Frame::data(vec![0; 1 << 14].into()))))
@@ -155,7 +154,7 @@ mod tests {
         let server_requests = requests.clone();
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
             let body = Chunks(request.uri().path()[1..].parse().unwrap());
-            std::future::ready(Ok::<_, Infallible>(server_requests.begin().until_end_of(Response::new(body))))
+            std::future::ready(Ok::<_, !>(server_requests.begin().until_end_of(Response::new(body))))
         });
         let builder =
             hyper::server::conn::http2::Builder::new(StreamExecutor { unread_timeout: Some(limit) });

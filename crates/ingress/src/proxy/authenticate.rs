@@ -36,6 +36,7 @@ const INVALID_URL: Failure =
 
 impl Proxy {
     /// The error is the response for a request that is not admitted.
+    #[expect(clippy::result_large_err, reason = "the caller returns the response at once")]
     pub(super) async fn authenticate(
         &self,
         request: &Exchange<'_>,

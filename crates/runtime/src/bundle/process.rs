@@ -38,7 +38,7 @@ pub(super) fn process(input: &BundleInput) -> Result<Process, BundleError> {
         .rlimits(limits::rlimits(&spec.resources, input.host)?)
         .build()?;
 
-    // Absent, not false: libcontainer then installs the seccomp filter while it still has the privilege to.
+    // Absent, not false: only then does an older shim install the seccomp filter while it still has the privilege to.
     process.set_no_new_privileges((security.no_new_privileges && !security.privileged).then_some(true));
 
     let score = spec.resources.oom_score_adj.map(|score| score.clamp(input.host.oom_score_adj_min, 1000));

@@ -191,7 +191,7 @@ pub(crate) fn listen_console(dir: &Path, name: &str) -> io::Result<OwnedFd> {
 /// Receives the terminal. It is already queued on the socket once the OCI runtime has exited successfully.
 pub(crate) fn receive_terminal(console: &OwnedFd) -> io::Result<OwnedFd> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-    let connection = crate::sys::adopt_fd(accept4(console.as_raw_fd(), flags)?);
+    let connection = accept4(console, flags)?;
     let mut name = [0; 64];
     let (_, fds) = receive_bytes(&connection, &mut name)?;
     let terminal =

@@ -191,8 +191,8 @@ impl Server {
 
     fn accept(&mut self) {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-        if let Ok(fd) = accept4(self.listener.as_raw_fd(), flags) {
-            self.connections.insert(self.next_connection, crate::sys::adopt_fd(fd));
+        if let Ok(fd) = accept4(&self.listener, flags) {
+            self.connections.insert(self.next_connection, fd);
             self.next_connection += 1;
         }
     }

@@ -6,9 +6,9 @@
 
 use std::io;
 
+use libc::NETLINK_NETFILTER;
 use netlink_packet_core::{ErrorBuffer, NLM_F_ACK, NLM_F_REQUEST, NetlinkBuffer};
 use netlink_sys::Socket;
-use netlink_sys::protocols::NETLINK_NETFILTER;
 
 use crate::drill;
 use crate::table::TABLE_NAME;

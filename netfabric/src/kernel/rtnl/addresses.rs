@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
-use netlink_packet_route::address::{AddressAttribute, AddressMessage, CacheInfo};
+use netlink_packet_route::address::{AddressAttribute, AddressMessage};
 use rtnetlink::AddressMessageBuilder;
 
 use super::Routing;
@@ -17,11 +17,20 @@ pub struct AddressInfo {
     pub label: String,
 }
 
+fn builder(index: u32, address: Ipv4Addr) -> AddressMessageBuilder<Ipv4Addr> {
+    AddressMessageBuilder::<Ipv4Addr>::new().ifindex(index).address(address, 32)
+}
+
+fn message(index: u32, address: Ipv4Addr, label: Option<&str>) -> AddressMessage {
+    match label {
+        Some(label) => builder(index, address).label(label).build(),
+        None => builder(index, address).build(),
+    }
+}
+
 /// Adds a /32 address.
 pub fn add(routing: &Routing, index: u32, address: Ipv4Addr, label: Option<&str>) -> io::Result<()> {
-    let mut request = routing.handle.address().add(index, address.into(), 32);
-    request.message_mut().attributes.extend(label.map(|label| AddressAttribute::Label(label.to_owned())));
-    routing.execute(request.execute())
+    routing.execute(routing.handle.address().add(message(index, address, label)).execute())
 }
 
 /// Adds a /32 address that the kernel removes after a time, or restarts that time.
@@ -32,27 +41,19 @@ pub fn put(
     metric: u32,
     lifetime_seconds: u32,
 ) -> io::Result<()> {
-    let mut lifetimes = CacheInfo::default();
-    lifetimes.ifa_valid = lifetime_seconds;
-    lifetimes.ifa_preferred = lifetime_seconds;
-
-    let mut request = routing.handle.address().add(index, address.into(), 32).replace();
-    let attributes = [AddressAttribute::CacheInfo(lifetimes), AddressAttribute::RoutePriority(metric)];
-    request.message_mut().attributes.extend(attributes);
-
-    routing.execute(request.execute())
+    let message =
+        builder(index, address).lifetimes(lifetime_seconds, lifetime_seconds).route_priority(metric);
+    routing.execute(routing.handle.address().replace(message.build()).execute())
 }
 
 /// Removes an address.
 pub fn delete(routing: &Routing, index: u32, address: Ipv4Addr, label: Option<&str>) -> io::Result<()> {
-    let mut message = AddressMessageBuilder::<Ipv4Addr>::new().index(index).address(address, 32).build();
-    message.attributes.extend(label.map(|label| AddressAttribute::Label(label.to_owned())));
-    routing.execute(routing.handle.address().del(message).execute())
+    routing.execute(routing.handle.address().del(message(index, address, label)).execute())
 }
 
 /// All addresses.
 pub fn list(routing: &Routing) -> io::Result<Vec<AddressInfo>> {
-    let messages = routing.collect(routing.handle.address().get().execute())?;
+    let messages = routing.collect(|| routing.handle.address().dump().execute())?;
     Ok(messages.into_iter().filter_map(read_address).collect())
 }
 

@@ -4,13 +4,10 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-use futures_util::StreamExt;
-use netlink_packet_core::{NLM_F_ACK, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
-use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{
     InfoData, InfoKind, InfoVeth, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo as Info, LinkMessage,
 };
-use rtnetlink::{Error, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan};
+use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan};
 
 use super::Routing;
 use crate::net::{DISCARDED_LINK_GROUP, LINK_GROUP, LinkName, Mac};
@@ -86,9 +83,9 @@ pub fn create_veth(
 ) -> io::Result<()> {
     // Left down for now: the kernel refuses to bring up a veth whose peer does not exist yet (ENOTCONN).
     let mtu = pod_end.mtu;
-    let peer = LinkUnspec::new_with_name(&pod_end.name()).address(pod_end.mac.0.to_vec()).mtu(mtu);
-    let peer = InfoData::Veth(InfoVeth::Peer(peer.setns_by_fd(netns.as_raw_fd()).build()));
-    let device = LinkMessageBuilder::<LinkVeth>::new(link.as_str(), &pod_end.name()).set_info_data(peer);
+    let peer = LinkUnspec::new_with_name(pod_end.name()).address(pod_end.mac.0.to_vec()).mtu(mtu);
+    let peer = InfoData::Veth(vec![InfoVeth::Peer(peer.setns_by_fd(netns.as_raw_fd()).build())]);
+    let device = LinkMessageBuilder::<LinkVeth>::new(link.as_str(), pod_end.name()).set_info_data(peer);
     let device = device.up().address(Mac::GATEWAY.0.to_vec()).mtu(mtu).link_group(LINK_GROUP);
 
     routing.execute(routing.handle.link().add(device.build()).execute())
@@ -97,7 +94,7 @@ pub fn create_veth(
 /// Creates a veth pair with both ends in this namespace, and leaves them down.
 pub fn create_veth_pair(routing: &Routing, name: &str, peer_name: &str) -> io::Result<()> {
     let peer = LinkUnspec::new_with_name(peer_name).link_group(LINK_GROUP);
-    let peer = InfoData::Veth(InfoVeth::Peer(peer.build()));
+    let peer = InfoData::Veth(vec![InfoVeth::Peer(peer.build())]);
     let device = LinkVeth::new(name, peer_name).set_info_data(peer).link_group(LINK_GROUP);
 
     routing.execute(routing.handle.link().add(device.build()).execute())
@@ -105,7 +102,7 @@ pub fn create_veth_pair(routing: &Routing, name: &str, peer_name: &str) -> io::R
 
 /// Sets MAC and MTU of an interface and brings it up.
 pub fn repair_link(routing: &Routing, index: u32, mac: Option<Mac>, mtu: Option<u32>) -> io::Result<()> {
-    let mut changes = LinkUnspec::new_with_index(index).up();
+    let mut changes = LinkUnspec::new_with_ifindex(index).up();
     if let Some(mac) = mac {
         changes = changes.address(mac.0.to_vec());
     }
@@ -119,7 +116,7 @@ pub fn repair_link(routing: &Routing, index: u32, mac: Option<Mac>, mtu: Option<
 /// Removes an interface.
 pub fn delete_link(routing: &Routing, link: &LinkName) -> io::Result<()> {
     let selector = LinkUnspec::new_with_name(link.as_str()).build();
-    routing.execute(routing.handle.link().del_with_message(selector).execute())
+    routing.execute(routing.handle.link().del(selector).execute())
 }
 
 /// Takes an interface down, which removes its routes and neighbors, and moves it to [`DISCARDED_LINK_GROUP`].
@@ -131,41 +128,21 @@ pub fn discard_link(routing: &Routing, link: &LinkName) -> io::Result<()> {
 /// Removes all interfaces of a link group, which takes about as long as removing one.
 pub fn delete_group(routing: &Routing, group: u32) -> io::Result<()> {
     let selector = LinkMessageBuilder::<LinkUnspec>::new().link_group(group).build();
-    routing.execute(routing.handle.link().del_with_message(selector).execute())
+    routing.execute(routing.handle.link().del(selector).execute())
 }
 
 /// All interfaces.
 pub fn list(routing: &Routing) -> io::Result<Vec<LinkInfo>> {
-    let messages = routing.collect(routing.handle.link().get().execute())?;
+    let messages = routing.collect(|| routing.handle.link().dump().execute())?;
     Ok(messages.iter().map(read_link).collect())
 }
 
 /// One interface by name, if it exists.
 pub fn link_by_name(routing: &Routing, name: &str) -> io::Result<Option<LinkInfo>> {
-    match routing.execute(request_link(routing, name)) {
+    match routing.collect(|| routing.handle.link().dump().match_name(name).execute()) {
         Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
-        result => result,
+        result => Ok(result?.first().map(read_link)),
     }
-}
-
-/// The crate's own request does not ask for an acknowledgement, so it would hang on a response that it cannot
-/// decode.
-async fn request_link(routing: &Routing, name: &str) -> Result<Option<LinkInfo>, Error> {
-    let selector = LinkUnspec::new_with_name(name).build();
-    let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetLink(selector));
-    request.header.flags = NLM_F_REQUEST | NLM_F_ACK;
-
-    let mut responses = routing.handle.clone().request(request)?;
-    let mut info = None;
-    while let Some(response) = responses.next().await {
-        match response.payload {
-            NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewLink(link)) => info = Some(read_link(&link)),
-            NetlinkPayload::Error(error) => return Err(Error::NetlinkError(error)),
-            _ => {}
-        }
-    }
-
-    Ok(info)
 }
 
 /// Reads a message about an interface.

@@ -21,8 +21,7 @@ pub struct NeighbourInfo {
 
 /// Adds or replaces a permanent neighbour entry.
 pub fn put_neighbour(routing: &Routing, entry: NeighbourInfo) -> io::Result<()> {
-    let request = routing.handle.neighbours().add(entry.link, entry.address.into());
-    routing.execute(request.link_layer_address(&entry.mac.0).replace().execute())
+    routing.execute(routing.handle.neighbour().replace(permanent_entry(AddressFamily::Inet, entry)).execute())
 }
 
 /// Removes a neighbour entry.
@@ -31,27 +30,34 @@ pub fn delete_neighbour(routing: &Routing, link: u32, address: Ipv4Addr) -> io::
     message.header.family = AddressFamily::Inet;
     message.header.ifindex = link;
     message.attributes.push(NeighbourAttribute::Destination(address.into()));
-    routing.execute(routing.handle.neighbours().del(message).execute())
+    routing.execute(routing.handle.neighbour().del(message).execute())
 }
 
 /// Adds a forwarding entry: a VXLAN device sends the frames for a MAC to this underlay address.
 pub fn put_forwarding(routing: &Routing, entry: NeighbourInfo) -> io::Result<()> {
-    let request = routing.handle.neighbours().add_bridge(entry.link, &entry.mac.0);
-    let request = request.destination(entry.address.into()).flags(NeighbourFlags::Own);
-    routing.execute(request.replace().execute())
+    routing.execute(routing.handle.neighbour().replace(forwarding_entry(entry)).execute())
 }
 
 /// Removes a forwarding entry.
 pub fn delete_forwarding(routing: &Routing, entry: NeighbourInfo) -> io::Result<()> {
+    routing.execute(routing.handle.neighbour().del(forwarding_entry(entry)).execute())
+}
+
+fn permanent_entry(family: AddressFamily, entry: NeighbourInfo) -> NeighbourMessage {
     let mut message = NeighbourMessage::default();
-    message.header.family = AddressFamily::Bridge;
+    message.header.family = family;
     message.header.ifindex = entry.link;
     message.header.state = NeighbourState::Permanent;
-    message.header.flags = NeighbourFlags::Own;
     message.attributes.push(NeighbourAttribute::LinkLayerAddress(entry.mac.0.to_vec()));
     message.attributes.push(NeighbourAttribute::Destination(entry.address.into()));
 
-    routing.execute(routing.handle.neighbours().del(message).execute())
+    message
+}
+
+fn forwarding_entry(entry: NeighbourInfo) -> NeighbourMessage {
+    let mut message = permanent_entry(AddressFamily::Bridge, entry);
+    message.header.flags = NeighbourFlags::Own;
+    message
 }
 
 /// Permanent IPv4 neighbour entries.
@@ -65,15 +71,13 @@ pub fn list_forwarding(routing: &Routing) -> io::Result<Vec<NeighbourInfo>> {
 }
 
 fn permanent_entries(routing: &Routing, family: AddressFamily) -> io::Result<Vec<NeighbourInfo>> {
-    let request = routing.handle.neighbours().get().set_address_family(family);
-    let messages = routing.collect(request.execute())?;
+    let messages = routing.collect(|| routing.handle.neighbour().dump().match_family(family).execute())?;
     let permanent = |message: &&NeighbourMessage| is_permanent(message.header.state);
     Ok(messages.iter().filter(permanent).filter_map(read_neighbour).collect())
 }
 
-/// The crate has no variant for a combination of states.
 pub fn is_permanent(state: NeighbourState) -> bool {
-    u16::from(state) & libc::NUD_PERMANENT != 0
+    state.contains(NeighbourState::Permanent)
 }
 
 fn read_neighbour(message: &NeighbourMessage) -> Option<NeighbourInfo> {
@@ -87,20 +91,13 @@ pub fn read_entry(message: &NeighbourMessage) -> (Option<Ipv4Addr>, Option<Mac>)
     let mut mac = None;
     for attribute in &message.attributes {
         match attribute {
-            NeighbourAttribute::Destination(destination) => address = ipv4(destination),
+            NeighbourAttribute::Destination(NeighbourAddress::Inet(destination)) => {
+                address = Some(*destination)
+            }
             NeighbourAttribute::LinkLayerAddress(bytes) => mac = bytes.as_slice().try_into().ok().map(Mac),
             _ => {}
         }
     }
 
     (address, mac)
-}
-
-/// A forwarding entry's address arrives as raw bytes, because its address family is bridge.
-fn ipv4(address: &NeighbourAddress) -> Option<Ipv4Addr> {
-    match address {
-        NeighbourAddress::Inet(address) => Some(*address),
-        NeighbourAddress::Other(bytes) => <[u8; 4]>::try_from(bytes.as_slice()).ok().map(Ipv4Addr::from),
-        _ => None,
-    }
 }

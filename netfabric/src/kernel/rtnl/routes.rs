@@ -79,8 +79,9 @@ impl RouteInfo {
 
 /// Adds a route. With `replace`, it replaces a route to the same prefix.
 pub fn put_route(routing: &Routing, route: &RouteInfo, replace: bool) -> io::Result<()> {
-    let request = routing.handle.route().add(route.message());
-    routing.execute(if replace { request.replace() } else { request }.execute())
+    let routes = routing.handle.route();
+    let request = if replace { routes.replace(route.message()) } else { routes.add(route.message()) };
+    routing.execute(request.execute())
 }
 
 /// Removes a route only if it matches ours exactly.
@@ -88,18 +89,20 @@ pub fn delete_route(routing: &Routing, route: &RouteInfo) -> io::Result<()> {
     routing.execute(routing.handle.route().del(route.message()).execute())
 }
 
+fn ipv4_routes(routing: &Routing) -> io::Result<Vec<RouteMessage>> {
+    routing.collect(|| routing.handle.route().dump().match_family(AddressFamily::Inet).execute())
+}
+
 /// The routes of the main table that carry our protocol number.
 pub fn list(routing: &Routing) -> io::Result<Vec<RouteInfo>> {
-    let ipv4_selector = RouteMessageBuilder::<Ipv4Addr>::new().build();
-    let messages = routing.collect(routing.handle.route().get(ipv4_selector).execute())?;
+    let messages = ipv4_routes(routing)?;
     Ok(messages.iter().filter_map(read_route).collect())
 }
 
 /// The destinations and interfaces of other programs' routes, in all tables. Omits the entries that the
 /// kernel derives from local addresses.
 pub fn list_foreign(routing: &Routing) -> io::Result<Vec<(Ipv4Net, Option<u32>)>> {
-    let ipv4_selector = RouteMessageBuilder::<Ipv4Addr>::new().build();
-    let messages = routing.collect(routing.handle.route().get(ipv4_selector).execute())?;
+    let messages = ipv4_routes(routing)?;
     let foreign_routes = messages.iter().filter(|message| {
         u8::from(message.header.protocol) != ROUTE_PROTOCOL
             && !matches!(message.header.kind, RouteType::Local | RouteType::Broadcast | RouteType::Throw)
@@ -159,6 +162,6 @@ pub fn read_route(message: &RouteMessage) -> Option<RouteInfo> {
         }
     }
 
-    let onlink = header.flags.contains(RouteFlags::Onlink);
+    let onlink = header.flags.contains(RouteFlags::OnLink);
     Some(RouteInfo { to, kind: header.kind, link, via, source, onlink, metric })
 }

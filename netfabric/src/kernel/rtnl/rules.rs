@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::route::{RouteHeader, RouteProtocol};
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
-use rtnetlink::IpVersion;
 
 use super::Routing;
 use crate::net::{Ipv4Net, ROUTE_PROTOCOL};
@@ -22,9 +21,7 @@ pub enum RuleInfo {
 }
 
 pub fn add(routing: &Routing, rule: RoutingRule) -> io::Result<()> {
-    let mut request = routing.handle.rule().add();
-    *request.message_mut() = message(rule);
-    routing.execute(request.execute())
+    routing.execute(routing.handle.rule().add(message(rule)).execute())
 }
 
 /// The request names our protocol number, so it cannot match another program's rule for the same range.
@@ -34,7 +31,8 @@ pub fn delete(routing: &Routing, rule: RoutingRule) -> io::Result<()> {
 
 /// All IPv4 rules, in the order in which the kernel applies them.
 pub fn list(routing: &Routing) -> io::Result<Vec<RuleInfo>> {
-    let messages = routing.collect(routing.handle.rule().get(IpVersion::V4).execute())?;
+    let messages =
+        routing.collect(|| routing.handle.rule().dump().match_family(AddressFamily::Inet).execute())?;
     Ok(messages.iter().map(read_rule).collect())
 }
 
@@ -70,7 +68,7 @@ pub fn read_rule(message: &RuleMessage) -> RuleInfo {
                 destination = Ipv4Net::new(*address, header.dst_len).ok();
             }
             RuleAttribute::Protocol(protocol) => has_our_protocol = u8::from(*protocol) == ROUTE_PROTOCOL,
-            RuleAttribute::L3MDev(value) => is_for_vrfs = *value,
+            RuleAttribute::L3MDev => is_for_vrfs = true,
             // Every rule has these two attributes.
             RuleAttribute::Table(_) | RuleAttribute::SuppressPrefixLen(u32::MAX) => {}
             _ => is_conditional = true,

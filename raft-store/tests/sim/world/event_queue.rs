@@ -60,7 +60,7 @@ fn events_are_ordered_by_time_and_insertion() {
     use std::collections::BTreeSet;
 
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     let mut rng = SmallRng::seed_from_u64(1);
     let mut queue = EventQueue::new();

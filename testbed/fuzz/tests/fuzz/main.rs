@@ -18,7 +18,7 @@ use std::time::Duration;
 use ::fuzz::{Target, all};
 use nix::time::ClockId;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// The memory that a decoder may allocate: a base amount that covers the protocols' limits, plus a multiple of the input.
 const MAX_BASE_BYTES: usize = 24 << 20;

@@ -1,6 +1,6 @@
 //! Seeded mutations of fuzzer input: flipping bits, truncating, splicing two inputs and corrupting length fields.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 /// Boundary values.

@@ -1,6 +1,5 @@
 //! The floor's container: a process that mounts its root, confines itself and executes `true`.
 
-use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
@@ -59,7 +58,7 @@ pub fn run(cgroups: &Cgroups) -> io::Result<()> {
     }
 }
 
-fn enter(cgroups: &Cgroups) -> io::Result<Infallible> {
+fn enter(cgroups: &Cgroups) -> io::Result<!> {
     for cgroup in cgroups.containers() {
         fs::write(cgroup.join("cgroup.procs"), "0")?;
     }
@@ -86,7 +85,7 @@ fn enter(cgroups: &Cgroups) -> io::Result<Infallible> {
         sys::drop_capability(capability)?;
     }
 
-    Ok(execv(c"/bin/true", &[c"true"])?)
+    execv(c"/bin/true", &[c"true"]).map_err(io::Error::from)
 }
 
 fn mount_devices() -> io::Result<()> {

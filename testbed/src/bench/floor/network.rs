@@ -3,12 +3,13 @@
 use std::io;
 use std::net::Ipv4Addr;
 
-use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use rtnetlink::packet_core::{
+    Emitable, NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
+};
 use rtnetlink::packet_route::RouteNetlinkMessage as Message;
 use rtnetlink::packet_route::link::{InfoData, InfoVeth};
 use rtnetlink::packet_route::route::RouteScope;
 use rtnetlink::sys::Socket;
-use rtnetlink::sys::protocols::NETLINK_ROUTE;
 use rtnetlink::{AddressMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
 // The interfaces' indexes are chosen, so that nothing has to be looked up.
@@ -24,21 +25,21 @@ pub struct Network(Socket);
 
 impl Network {
     pub fn open() -> io::Result<Network> {
-        Socket::new(NETLINK_ROUTE).map(Network)
+        Socket::new(libc::NETLINK_ROUTE).map(Network)
     }
 
     /// `pod` must be this process's current namespace.
     pub fn connect(&self, pod: &Network) -> io::Result<()> {
-        let peer = LinkUnspec::new_with_name("eth0").index(POD_END).setns_by_pid(std::process::id());
-        let peer = InfoData::Veth(InfoVeth::Peer(peer.build()));
-        let pair = LinkVeth::new("floor", "eth0").index(NODE_END).set_info_data(peer).up();
+        let peer = LinkUnspec::new_with_name("eth0").ifindex(POD_END).setns_by_pid(std::process::id());
+        let peer = InfoData::Veth(vec![InfoVeth::Peer(peer.build())]);
+        let pair = LinkVeth::new("floor", "eth0").ifindex(NODE_END).set_info_data(peer).up();
         self.create(Message::NewLink(pair.build()))?;
 
         for index in [LOOPBACK, POD_END] {
-            pod.request(Message::SetLink(LinkUnspec::new_with_index(index).up().build()), 0)?;
+            pod.request(Message::SetLink(LinkUnspec::new_with_ifindex(index).up().build()), 0)?;
         }
 
-        let address = AddressMessageBuilder::<Ipv4Addr>::new().index(POD_END).address(ADDRESS, 32);
+        let address = AddressMessageBuilder::<Ipv4Addr>::new().ifindex(POD_END).address(ADDRESS, 32);
         pod.create(Message::NewAddress(address.build()))?;
 
         let route = |index| RouteMessageBuilder::<Ipv4Addr>::new().output_interface(index);
@@ -50,7 +51,7 @@ impl Network {
     }
 
     pub fn disconnect(&self) -> io::Result<()> {
-        self.request(Message::DelLink(LinkUnspec::new_with_index(NODE_END).build()), 0)
+        self.request(Message::DelLink(LinkUnspec::new_with_ifindex(NODE_END).build()), 0)
     }
 
     fn create(&self, message: Message) -> io::Result<()> {
@@ -60,15 +61,14 @@ impl Network {
     fn request(&self, message: Message, flags: u16) -> io::Result<()> {
         let mut request = NetlinkMessage::from(message);
         request.header.flags = NLM_F_REQUEST | NLM_F_ACK | flags;
-        request.finalize();
 
-        let mut bytes = vec![0; request.buffer_len()];
-        request.serialize(&mut bytes);
+        let mut bytes = Vec::new();
+        request.emit(&mut bytes).map_err(io::Error::other)?;
         self.0.send(&bytes, 0)?;
 
         let (reply, _) = self.0.recv_from_full()?;
         match NetlinkMessage::<Message>::deserialize(&reply).map_err(io::Error::other)?.payload {
-            NetlinkPayload::Error(error) if error.code.is_some() => Err(error.to_io()),
+            NetlinkPayload::Error(error) if !error.is_ack() => Err(error.to_io()),
             _ => Ok(()),
         }
     }

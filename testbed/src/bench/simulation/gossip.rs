@@ -6,7 +6,7 @@ use agent_cores::membership::{Effect, Input, Membership};
 use agent_cores::timing::{GOSSIP_MEMBERS_INTERVAL, GOSSIP_PROBE_PERIOD, gossip_exchange_interval};
 use raft_store::NodeId;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::leader::cpu_time;
 

@@ -131,7 +131,7 @@ pub fn client_tls(
     roots.add(der(authority)?).map_err(|error| to_bench_error(&error))?;
 
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| to_bench_error(&error))?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = portable::tls::provider();
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| to_bench_error(&error))?

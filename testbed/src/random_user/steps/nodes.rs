@@ -1,6 +1,6 @@
 //! Steps that maintain the cluster, and that no workload may notice.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::User;
 use crate::random_user::model::NODE_COUNT;

@@ -1,6 +1,6 @@
 //! Steps that change the set: a Deployment, and a ConfigMap that gets a new name with each change.
 
-use rand::Rng;
+use rand::RngExt;
 use serde_json::json;
 
 use super::User;

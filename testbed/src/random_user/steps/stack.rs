@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Quality, User};
 use crate::random_user::model::{Revision, STACK, Service, Storage};

@@ -1,6 +1,6 @@
 //! Steps that update the stack under protection, and undo that. A node is killed in a random phase of each.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Quality, User, data};
 use crate::random_user::model::STACK;

@@ -86,7 +86,7 @@ let stub = bind("127.0.0.53");
 fn archive(architectures: &[&str], is_indexed: bool) -> Vec<u8> {
     let mut files = vec![("oci-layout".to_string(), br#"{"imageLayoutVersion":"1.0.0"}"#.to_vec())];
     let mut add = |kind: &str, bytes: Vec<u8>| {
-        let hex = format!("{:x}", Sha256::digest(&bytes));
+        let hex = hex::encode(Sha256::digest(&bytes));
         let size = bytes.len();
         files.push((format!("blobs/sha256/{hex}"), bytes));
         json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": format!("sha256:{hex}"), "size": size})

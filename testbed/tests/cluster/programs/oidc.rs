@@ -35,7 +35,7 @@ impl Provider {
         let directory = world.host(0).srv_path();
         let script = directory.join("provider.mjs");
 
-        let mut command = Command::new(images::cache().join("nodejs/bin/node"));
+        let mut command = Command::new("node");
         command.arg(script).arg(directory).arg(ADDRESS).args(generations).stdin(Stdio::piped());
         world.testbed.outside().enter(&mut command).unwrap();
         let provider = Provider(command.spawn().expect("run 'scripts/setup.sh programs' first"));

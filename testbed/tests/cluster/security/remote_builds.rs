@@ -64,9 +64,8 @@ impl<'a> Laptop<'a> {
         let config = world.run(BUILDER, &["sh", "-c", &format!("skein kubeconfig {kubeconfig_flags}")]);
         laptop.write("config", &config);
 
-        let built = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("skein");
-        let program = std::env::var_os("SKEIN_CLIENT_BIN").or(std::env::var_os("SKEIN_BIN"));
-        let program = program.map_or(built, PathBuf::from);
+        let client = std::env::var_os("SKEIN_CLIENT_BIN").map(PathBuf::from);
+        let program = client.or_else(testbed::find_skein).unwrap();
         laptop.write_script("skein", &format!(r#"exec '{}' --kubeconfig ~/config "$@""#, program.display()));
         // A stand-in for Compose, as in `docker::stacks`.
         laptop.write_script("docker", "cat ~/project.json");

@@ -89,7 +89,7 @@ impl Receiver {
     fn serving(world: &World, port: u16, certificate: &str, key: &str, ca_certificate: &str) -> Receiver {
         let chain = vec![pki::certificate_der(certificate).unwrap()];
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = portable::tls::provider();
         let builder =
             ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
         let config = builder.with_no_client_auth().with_single_cert(chain, key).unwrap();

@@ -50,7 +50,7 @@ impl<'a> Client<'a> {
         let ca = world.run(host, &["skein", "registry", "ca"]);
         roots.add(CertificateDer::from_pem_slice(ca.as_bytes()).unwrap()).unwrap();
 
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = portable::tls::provider();
         let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let tls = tls.unwrap().with_root_certificates(roots).with_no_client_auth();
 

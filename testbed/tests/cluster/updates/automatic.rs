@@ -8,7 +8,7 @@ use crate::support::receiver::Receiver;
 
 /// Around the present, whatever the time is.
 fn open_window() -> String {
-    let hour = portable::clock::wall().to_zoned(jiff::tz::TimeZone::UTC).hour();
+    let hour = portable::clock::wall().to_zoned_datetime(jiff::tz::TimeZone::UTC).hour();
     format!("--window 'Mon-Sun {:02}:00-{:02}:00' --timeout 20s", (hour + 23) % 24, (hour + 2) % 24)
 }
 

@@ -23,7 +23,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("raft-store", &[]),
     ("netfabric", &["api", "portable"]),
     ("crates/http-client", &["api", "portable"]),
-    ("crates/ingress", &["api", "http-client"]),
+    ("crates/ingress", &["api", "portable", "http-client"]),
     ("crates/images", &["api", "portable", "http-client"]),
     ("crates/runtime", &["api", "portable", "images"]),
     ("crates/control", &["api", "raft-store"]),

@@ -136,7 +136,7 @@ mod tests {
     }
 
     fn verifies(roots: &str, chain: &str) -> bool {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = portable::tls::provider();
         let roots = Arc::new(pki::root_store(roots).unwrap());
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build().unwrap();
 

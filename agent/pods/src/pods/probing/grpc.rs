@@ -99,10 +99,7 @@ mod tests {
                         [Ok(Frame::data(Bytes::from_static(message))), Ok(Frame::trailers(trailers))];
                     let body = http_body_util::StreamBody::new(futures_util::stream::iter(frames));
 
-                    Ok::<_, std::convert::Infallible>(hyper::Response::new(BodyExt::map_err(
-                        body,
-                        |never: std::convert::Infallible| never,
-                    )))
+                    Ok::<_, !>(hyper::Response::new(BodyExt::map_err(body, |never: !| never)))
                 });
 
             let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());

@@ -67,7 +67,7 @@ fn connector(authority: &Authority, client_credential: Option<&pki::Credential>)
     let mut roots = RootCertStore::empty();
     roots.add(pki::certificate_der(&authority.certificate).unwrap()).unwrap();
 
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = portable::tls::provider();
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

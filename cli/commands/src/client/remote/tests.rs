@@ -62,7 +62,7 @@ async fn cluster(nodes: &[Node]) -> (Remote, Log) {
         authority.sign_member(&request, "node", &[], agent_cluster::clock::wall(), hour).unwrap();
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
 
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = portable::tls::provider();
     let server =
         rustls::ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
     let server = server.unwrap().with_no_client_auth();

@@ -137,7 +137,7 @@ pub(super) fn id_of(word: &str) -> Option<String> {
     match word.split('.').collect::<Vec<_>>()[..] {
         [id] if JoinTokenInfo::is_id(id) => Some(id.into()),
         ["skein1", _, secret] if !secret.is_empty() => {
-            let mut hash = format!("{:x}", Sha256::digest(secret));
+            let mut hash = hex::encode(Sha256::digest(secret));
             hash.truncate(JoinTokenInfo::ID_DIGITS);
             Some(hash)
         }

@@ -1,6 +1,5 @@
 //! The console's HTTP server: static files, sign-in, forwarding to the API, and the commands that it runs.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,7 +83,7 @@ impl Server {
                     for (name, value) in SECURITY_HEADERS {
                         response.headers_mut().insert(name, HeaderValue::from_static(value));
                     }
-                    Ok::<_, Infallible>(response)
+                    Ok::<_, !>(response)
                 }
             });
 

@@ -6,7 +6,6 @@ use http_client::{HttpClient, Payload, Proxies};
 use hyper::Method;
 use hyper::header::AUTHORIZATION;
 use rustls::ServerConfig;
-use rustls::crypto::ring;
 use rustls::pki_types::PrivateKeyDer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -74,7 +73,7 @@ fn tls_is_tunneled_through_the_proxy() {
     std::fs::write(&authority, certified.cert.pem()).unwrap();
 
     let key = PrivateKeyDer::try_from(certified.signing_key.serialize_der()).unwrap();
-    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ServerConfig::builder_with_provider(portable::tls::provider())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

@@ -129,7 +129,7 @@ fn a_403_is_reported_with_its_cause() {
 fn client_certificates_come_from_hosts_toml_or_from_bare_files() {
     let [server, client] =
         ["127.0.0.1", "node"].map(|name| rcgen::generate_simple_self_signed([name.into()]).unwrap());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = portable::tls::provider();
     let mut roots = RootCertStore::empty();
     roots.add(client.cert.der().clone()).unwrap();
 

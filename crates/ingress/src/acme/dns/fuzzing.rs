@@ -28,7 +28,7 @@ fn responses() -> Result<Vec<Vec<u8>>, Failure> {
     message.metadata.message_type = MessageType::Response;
 
     let answers = [
-        RData::TXT(TXT::new(vec!["value".to_owned()])),
+        RData::TXT(TXT::try_from("value".to_owned())?),
         RData::CNAME(CNAME(absolute("alias.example")?)),
         RData::NS(NS(absolute("ns.example")?)),
     ];

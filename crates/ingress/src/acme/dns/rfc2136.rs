@@ -145,7 +145,7 @@ fn signer(solver: Rfc2136Solver<'_>, key: &str) -> Result<TSigner, Failure> {
 }
 
 fn record_set(record: &TxtRecord) -> Result<RecordSet, Failure> {
-    let data = RData::TXT(TXT::new(vec![record.value.clone()]));
+    let data = RData::TXT(TXT::try_from(record.value.clone())?);
     Ok(Record::from_rdata(absolute(&record.name)?, TTL_S, data).into())
 }
 

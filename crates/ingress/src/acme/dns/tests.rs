@@ -1,6 +1,5 @@
 //! Tests the providers and the propagation check against mock servers on loopback. The cluster tests use BIND.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use base64::Engine;
@@ -95,7 +94,7 @@ async fn start_api(
             let body = serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap_or_default();
             let (status, body) = respond(Request::from_parts(head, body));
             let body = Full::new(Bytes::from(body.to_string()));
-            Ok::<_, Infallible>(Response::builder().status(status).body(body).unwrap())
+            Ok::<_, !>(Response::builder().status(status).body(body).unwrap())
         }
     });
 
@@ -280,7 +279,8 @@ async fn aliases_are_followed_only_on_request() {
 
 #[tokio::test]
 async fn propagation_needs_every_value() {
-    let text = |value: &str| record("_acme-challenge.a.test", RData::TXT(TXT::new(vec![value.into()])));
+    let text =
+        |value: &str| record("_acme-challenge.a.test", RData::TXT(TXT::try_from(value.to_owned()).unwrap()));
     let (resolver, records) = start_name_server(vec![text("one")]).await;
     let provider = unsigned_updates(&resolver, "None").await;
     let placement = Placement::find(provider, "a.test", &resolver, true).await.unwrap();

@@ -26,7 +26,11 @@ async fn start_tls_backend(authority: &CertifiedIssuer<'static, KeyPair>) -> Add
     let chain = vec![parameters.signed_by(&key, authority).unwrap().der().clone()];
 
     let key = PrivatePkcs8KeyDer::from(key.serialize_der());
-    let config = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key.into());
+    let config = rustls::ServerConfig::builder_with_provider(portable::tls::provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(chain, key.into());
     let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
 
     let (listener, address) = listen().await;
@@ -35,7 +39,7 @@ async fn start_tls_backend(authority: &CertifiedIssuer<'static, KeyPair>) -> Add
             let Ok(stream) = acceptor.accept(stream).await else { continue };
             let name = stream.get_ref().1.server_name().unwrap().to_owned();
             let service = hyper::service::service_fn(move |_| {
-                std::future::ready(Ok::<_, Infallible>(Response::new(name.clone())))
+                std::future::ready(Ok::<_, !>(Response::new(name.clone())))
             });
             clock::spawn(
                 hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service),

@@ -52,7 +52,7 @@ impl Server {
         let client_ca = config_map["data"]["requestheader-client-ca-file"].as_str().unwrap();
         roots.add(pki::certificate_der(client_ca).unwrap()).unwrap();
 
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = portable::tls::provider();
         let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone())
             .allow_unauthenticated();
 

@@ -108,7 +108,7 @@ pub fn build(architecture: &str, programs: &[(&str, Vec<u8>)]) -> io::Result<(St
     let mut files = vec![("oci-layout".to_string(), br#"{"imageLayoutVersion":"1.0.0"}"#.to_vec())];
     let mut id = String::new();
     let mut blob = |kind: &str, bytes: Vec<u8>| {
-        id = format!("{:x}", Sha256::digest(&bytes));
+        id = hex::encode(Sha256::digest(&bytes));
         let descriptor = json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": format!("sha256:{id}"), "size": bytes.len()});
         files.push((format!("blobs/sha256/{id}"), bytes));
         descriptor

@@ -27,7 +27,9 @@ fi
 LIMIT=80000000
 # Own directory: these flags would make cargo build everything in target/ anew, each time they change.
 export CARGO_TARGET_DIR=$PWD/target/static
-export RUSTFLAGS="$RUSTFLAGS -C target-feature=+crt-static"
+# With its default of full RELRO, rustc calls other crates through a table, which every process would have to relocate.
+# The linker's flag keeps that protection.
+export RUSTFLAGS="$RUSTFLAGS -C target-feature=+crt-static -C relro-level=partial -C link-arg=-Wl,-z,now"
 export LIBSECCOMP_LINK_TYPE=static
 if [[ $target == aarch64-* ]]; then
     export SKEIN_LINKER=${CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER:-cc}
@@ -44,6 +46,8 @@ for binary in "$@"; do
 
     if readelf --dynamic "$built" | grep NEEDED; then echo "release: $built is not static" >&2; exit 1; fi
     [[ $(readelf --file-header "$built") == *" DYN "* ]] || { echo "release: $built is not position-independent" >&2; exit 1; }
+    [[ $(readelf --dynamic "$built") == *BIND_NOW* && $(readelf --segments "$built") == *GNU_RELRO* ]] ||
+        { echo "release: $built has writable relocations" >&2; exit 1; }
     [[ $(readelf --sections "$built") != *" .symtab "* ]] || { echo "release: $built is not stripped" >&2; exit 1; }
     size=$(stat -c %s "$built")
     [ "$size" -lt $LIMIT ] || { echo "release: $built has $size bytes, the limit is $LIMIT" >&2; exit 1; }

@@ -3,7 +3,8 @@
 #
 #   scripts/setup.sh [OPTION]... [PURPOSE]...
 #
-# Without a purpose, it installs the toolchain, the libraries and Node.js for `cargo build`. Each purpose adds to that:
+# Without a purpose, it installs the toolchain and the libraries for `cargo build`, and Node.js if the system has a package that is
+# new enough. Each purpose adds to that:
 #
 #   demo            what the testbed's nodes and the demo need
 #   test            the same, the programs that tests run, kubectl and cargo-nextest

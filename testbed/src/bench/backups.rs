@@ -9,7 +9,7 @@ use crate::{clock, images};
 
 const ROUNDS: usize = 3;
 /// pgbench's scale factor for 1 GB of tables and indexes.
-const SCALE: u32 = 67;
+pub(super) const SCALE: u32 = 67;
 const SERVER: &str = "initdb -D /data/db -A trust && exec postgres -D /data/db -k /tmp";
 const PGBENCH: &str = "db pgbench -h /tmp";
 /// Exit code 24 means that files have vanished.

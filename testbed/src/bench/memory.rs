@@ -183,7 +183,11 @@ fn resident_mappings(smaps: &str) -> Vec<Mapping> {
 
     for line in smaps.lines() {
         if let Some(size) = line.strip_prefix("Rss:") {
-            mappings.extend(current.take().filter(|_| size.trim() != "0 kB"));
+            if let Some(mapping) = current.take()
+                && size.trim() != "0 kB"
+            {
+                mappings.push(mapping);
+            }
         } else if let Some(mapping) = parse_header(line) {
             current = Some(mapping);
         }

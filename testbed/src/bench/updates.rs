@@ -2,13 +2,12 @@
 
 use std::fs;
 
+use super::backups::SCALE;
 use super::volumes::shell;
 use super::{BenchConfig, BenchError, Cluster, median};
 use crate::images;
 
 const ROUNDS: usize = 3;
-/// pgbench's scale factor for 1 GB of tables and indexes.
-const SCALE: u32 = 67;
 const DEPLOY: &str = "cd /srv; PATH=/srv:$PATH skein stack deploy shop";
 
 const FILE: &str = r#"

@@ -66,18 +66,6 @@ def check_data(machines: Machines, client: database.Client) -> None:
     until_healthy(machines, only_claim(machines), TIMEOUT)
 
 
-def delete_abandoned_volumes(machines: Machines) -> None:
-    """A restore on another node keeps the volume of the failed one."""
-    for volume in machines.items(VOLUMES):
-        if volume["spec"]["persistentVolumeReclaimPolicy"] == "Retain":
-            check(volume["status"]["phase"] == "Released", f"a volume in use has become {volume['spec']}")
-            patch = json.dumps({"spec": {"persistentVolumeReclaimPolicy": "Delete"}})
-            machines.skein(f"patch pv {volume['metadata']['name']} -p '{patch}'")
-            print("    the restore has kept the volume of the failed node")
-
-    until("the replaced volumes to be deleted", lambda: require(len(machines.items(VOLUMES)) == 1, "several exist"))
-
-
 def fail_update(machines: Machines, client: database.Client, power_cut_in: str | None) -> None:
     write_project(machines, BROKEN_VERSION)
     primary = until_healthy(machines, only_claim(machines)).primary
@@ -94,7 +82,7 @@ def fail_update(machines: Machines, client: database.Client, power_cut_in: str |
 
     machines.heal()
     until("the nodes", machines.require_ready_nodes)
-    delete_abandoned_volumes(machines)
+    until("the replaced volume to be deleted", lambda: require(len(machines.items(VOLUMES)) == 1, "it still exists"))
     check_data(machines, client)
 
     fault = f"a power cut in the phase {power_cut_in}" if power_cut_in else "no fault"

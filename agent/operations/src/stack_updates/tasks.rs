@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use agent_cluster::store::{TransactionBuilder, get_shared, list_shared};
 use agent_disks::disks::pinned::digest_reference;
 use agent_disks::images::pulls::PullRequest;
-use agent_objects::objects::holds;
 use agent_objects::objects::image_pins::Pin;
+use agent_objects::objects::{Target, WriteOptions, holds};
 use api::Object;
 use api::reference::Reference;
 use api::replication;
 use api::skein_v1::{
     BackupPurpose, MovePhase, NewerImage, StackUpdate, UpdatePhase, VolumeMove, VolumeRestore,
 };
-use api::typed::{Node, PersistentVolume, PersistentVolumeClaim};
+use api::typed::{Node, PersistentVolume, PersistentVolumeClaim, ReclaimPolicy};
 use control::health::Health;
 use control::moves;
 use control::revision_images::short_id;
@@ -21,6 +21,7 @@ use control::stack_updates::facts::node_of_claim;
 use control::stack_updates::planner::{Done, Task};
 use control::stack_updates::{self, Plan, revision};
 use raft_store::{Epoch, View};
+use tracing::warn;
 
 use super::{StackId, Updater, digests, protection};
 
@@ -180,12 +181,21 @@ impl Work<'_> {
             destinations =
                 list_shared(&view, Node::KIND, None).iter().map(|node| Some(node.name().into())).collect();
         }
+
+        // The data of a removed node is in no backup of this update.
+        let is_saved = is_member(&view, &node);
         drop(view);
 
         let mut last_error = String::new();
         for destination in destinations {
             match self.start_restore(&claims, destination).await {
-                Ok(Some(record)) => self.wait_for_move(&record.id).await?,
+                Ok(Some(record)) => {
+                    self.wait_for_move(&record.id).await?;
+
+                    if record.abandons_source && is_saved {
+                        self.delete_replaced_volumes(&record).await;
+                    }
+                }
                 // A new volume keeps its pods waiting until it has its data.
                 Ok(None) => {}
                 Err(error) => {
@@ -198,6 +208,28 @@ impl Work<'_> {
         }
 
         Err(last_error)
+    }
+
+    /// A restore keeps the volumes of an unreachable node, because they may be newer than any backup. These are not: the
+    /// update has saved them after their writers had stopped.
+    async fn delete_replaced_volumes(&self, record: &VolumeMove) {
+        let reclaim = |volume: &Object| {
+            let mut volume = volume.clone();
+            PersistentVolume::edit(&mut volume)
+                .spec()
+                .persistent_volume_reclaim_policy()
+                .set(ReclaimPolicy::Delete);
+            Ok(volume)
+        };
+
+        for moved in record.volumes.iter().filter(|moved| moved.is_from_replicated()) {
+            let target = Target { kind: PersistentVolume::KIND, namespace: "", name: &moved.volume };
+
+            if let Err(error) = self.updater.objects().change(target, WriteOptions::default(), reclaim).await
+            {
+                warn!(volume = moved.volume, %error, "cannot delete a volume that a restore has replaced");
+            }
+        }
     }
 
     async fn start_restore(

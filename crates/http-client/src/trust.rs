@@ -226,7 +226,11 @@ mod tests {
     fn self_signed(name: &str) -> CertifiedIssuer<'static, KeyPair> {
         let mut parameters = parameters(name);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        CertifiedIssuer::self_signed(parameters, KeyPair::generate().unwrap()).unwrap()
+        CertifiedIssuer::self_signed(
+            parameters,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        )
+        .unwrap()
     }
 
     fn accepts(trust: &Trust, certificate: &CertificateDer<'_>, name: &str, seconds: u64) -> bool {
@@ -249,7 +253,9 @@ mod tests {
     #[test]
     fn the_exception_for_dates_covers_only_a_configured_certificate() {
         let authority = self_signed("ca.test");
-        let signed = parameters(NAME).signed_by(&KeyPair::generate().unwrap(), &authority).unwrap();
+        let signed = parameters(NAME)
+            .signed_by(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), &authority)
+            .unwrap();
         let trust = Trust::only(vec![authority.der().clone()]).accepting_expired();
 
         assert!(accepts(&trust, authority.der(), "ca.test", TOO_LATE));

@@ -13,7 +13,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 
 /// The fallback certificate for hosts without one. A browser warning is more informative than a failed handshake.
 pub static FALLBACK: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|| {
-    let key = rcgen::KeyPair::generate().ok()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).ok()?;
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name.push(rcgen::DnType::CommonName, "skein has no certificate for this name");
     load_pair(params.self_signed(&key).ok()?.pem().as_bytes(), key.serialize_pem().as_bytes()).ok()

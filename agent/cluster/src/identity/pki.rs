@@ -19,6 +19,9 @@ use sha2::{Digest, Sha256};
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use zeroize::Zeroize;
 
+/// Tokens are signed with ES256, so this must not follow the library's default.
+const KEY_ALGORITHM: &rcgen::SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;
+
 /// The host of the cluster's own registry.
 const REGISTRY_NAME: &str = "registry.skein";
 
@@ -60,7 +63,7 @@ impl Authority {
     /// Creates a CA. It is valid from 2020 to 2120, because the clock may be wrong and only an operator
     /// replaces the CA.
     pub fn create(cluster: &str) -> Result<Authority, PkiError> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(KEY_ALGORITHM)?;
         let certificate = authority_params(format!("skein {cluster}")).self_signed(&key)?.pem();
         Ok(Authority { certificate, key: key.serialize_pem() })
     }
@@ -116,7 +119,7 @@ impl Authority {
         now: jiff::Timestamp,
         lifetime_s: i64,
     ) -> Result<Credential, PkiError> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(KEY_ALGORITHM)?;
         let mut params = leaf_params(Vec::new())?;
         params.distinguished_name.push(DnType::CommonName, user);
         for group in groups {
@@ -190,7 +193,7 @@ fn set_validity(params: &mut CertificateParams, now: jiff::Timestamp, backdated_
 
 /// Generates a member's key, in PEM.
 pub fn new_key() -> Result<String, PkiError> {
-    Ok(KeyPair::generate()?.serialize_pem())
+    Ok(KeyPair::generate_for(KEY_ALGORITHM)?.serialize_pem())
 }
 
 /// The signing request for a key, both PEM.

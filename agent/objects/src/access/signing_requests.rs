@@ -183,7 +183,11 @@ mod tests {
         params.distinguished_name.push(DnType::OrganizationName, group);
         change(&mut params);
 
-        let pem = params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap();
+        let pem = params
+            .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap()
+            .pem()
+            .unwrap();
         json!({"request": STANDARD.encode(pem), "signerName": CLIENT_SIGNER, "usages": [CLIENT_AUTH]})
     }
 

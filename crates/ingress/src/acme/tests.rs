@@ -195,7 +195,7 @@ fn unchecked_orders_are_limited_to_overdue_renewals() {
 
 #[test]
 fn ari_identifier_keeps_the_serial_sign_byte() {
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut fields = rcgen::CertificateParams::new(["a.test".into()]).unwrap();
     fields.serial_number = Some(vec![0x87, 0x65, 0x43, 0x21].into());
     fields.key_identifier_method = rcgen::KeyIdMethod::PreSpecified(b"key".into());
@@ -363,7 +363,8 @@ async fn account_is_kept_until_its_binding_changes() {
 async fn provided_key_is_never_replaced() {
     let session = start_registrar().await;
     let secret = |text: &str| Object(json!({"data": {"tls.key": STANDARD.encode(text)}}));
-    let usable = secret(&rcgen::KeyPair::generate().unwrap().serialize_pem());
+    let usable =
+        secret(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem());
     let unusable = secret("another program's key");
 
     let named = json!({"server": DIRECTORY, "privateKeySecretRef": {"key": "tls.key"}});

@@ -78,7 +78,7 @@ impl Receiver {
 
     /// Serves a certificate that is its own CA, as `openssl req -x509` makes it.
     pub fn self_signed(world: &World, port: u16) -> Receiver {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut parameters = rcgen::CertificateParams::new([OUTSIDE_ADDRESS.to_string()]).unwrap();
         parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let certificate = parameters.self_signed(&key).unwrap().pem();

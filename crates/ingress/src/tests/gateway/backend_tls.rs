@@ -15,12 +15,13 @@ const URI: &str = "spiffe://test/web";
 fn authority() -> CertifiedIssuer<'static, KeyPair> {
     let mut parameters = CertificateParams::default();
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    CertifiedIssuer::self_signed(parameters, KeyPair::generate().unwrap()).unwrap()
+    CertifiedIssuer::self_signed(parameters, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+        .unwrap()
 }
 
 /// It has a certificate for `web.test` and [`URI`], and responds with the name in the handshake.
 async fn start_tls_backend(authority: &CertifiedIssuer<'static, KeyPair>) -> Address {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut parameters = CertificateParams::new(["web.test".to_owned()]).unwrap();
     parameters.subject_alt_names.push(SanType::URI(URI.try_into().unwrap()));
     let chain = vec![parameters.signed_by(&key, authority).unwrap().der().clone()];

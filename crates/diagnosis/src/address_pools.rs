@@ -27,8 +27,11 @@ pub fn service_cause(reader: &Reader<'_>, service: &Object) -> Option<Cause> {
     reader.list(AddressPool::KIND, "")?.iter().find_map(|pool| {
         if Mode::of(pool) == Some(Mode::Provider) && balancer::contains(pool, address) {
             // An address that has reached its holder works until the next move.
-            let cause =
-                provider_cause(pool).filter(|_| provider::routed_node(pool, address) != Some(holder))?;
+            if provider::routed_node(pool, address) == Some(holder) {
+                return None;
+            }
+
+            let cause = provider_cause(pool)?;
             return Some(cause.via(link(AddressPool::KIND, pool, Mode::Provider.as_str())));
         }
 

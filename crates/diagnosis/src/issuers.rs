@@ -92,10 +92,13 @@ fn failure_of(reader: &Reader<'_>, kind: &Kind, user: &Object) -> Option<Cause> 
             .into_iter()
             .find(|cause| cause.health().is_fault())?
     } else {
-        let secrets: Vec<String> = match api::gateway::Gateway::of(user).filter(|_| kind != Ingress::KIND) {
-            Some(gateway) => gateway.issued_secrets().into_iter().map(|(secret, _)| secret.into()).collect(),
-            None => Ingress::of(user).spec().tls().map(|tls| tls.secret_name().into()).collect(),
+        let secrets: Vec<String> = if kind == Ingress::KIND {
+            Ingress::of(user).spec().tls().map(|tls| tls.secret_name().into()).collect()
+        } else {
+            let gateway = api::gateway::Gateway::of(user)?;
+            gateway.issued_secrets().into_iter().map(|(secret, _)| secret.into()).collect()
         };
+
         secrets.iter().find_map(|secret| certificates::order_cause(reader, user, secret))?
     };
 

@@ -91,7 +91,11 @@ impl<'a> Driver<'a> {
             balancer::assigned_address(service).map(|(address, holder)| (address, holder.to_string()))
         });
         let servers = ObjectCache::of(Node::KIND, |node| {
-            let id = node.annotation(SERVER_ID).filter(|_| balancer::may_hold_addresses(node))?;
+            if !balancer::may_hold_addresses(node) {
+                return None;
+            }
+
+            let id = node.annotation(SERVER_ID)?;
             Some((node.name().to_string(), id.to_string()))
         });
 

@@ -51,7 +51,11 @@ impl ProviderType {
 
     /// `None` also for a node that may hold no address at all.
     pub fn server_of(self, node: &Object) -> Option<ServerId> {
-        self.server_id(node.annotation(SERVER_ID).filter(|_| super::may_hold_addresses(node))?)
+        if !super::may_hold_addresses(node) {
+            return None;
+        }
+
+        self.server_id(node.annotation(SERVER_ID)?)
     }
 }
 

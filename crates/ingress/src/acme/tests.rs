@@ -441,7 +441,8 @@ async fn start_scripted_ca(states: &'static [&'static str]) -> (Account, Session
                     return (status, vec![], String::new());
                 }
 
-                let (finalize, certificate) = (url("finalize"), url("chain"));
+                let finalize = url("finalize");
+                let certificate = url("chain");
                 json!({"status": states[index], "authorizations": [url("name")], "finalize": finalize, "certificate": certificate})
                     .to_string()
             }

@@ -115,17 +115,14 @@ pub fn flag(object: &Object, name: &str) -> Result<Option<bool>, Cause> {
     object.annotation(name).map(parse).transpose()
 }
 
-/// The ingress controller and cert-manager annotations that skein ignores.
+/// The annotations of other ingress controllers that skein ignores.
 fn ignored_annotations(ingress: &Object) -> impl Iterator<Item = (&str, &str)> {
     let annotations = ingress.0["metadata"]["annotations"].as_object().into_iter().flatten();
     annotations.filter_map(|(name, text)| Some((name.as_str(), text.as_str()?))).filter(
         |(name, _)| match name.strip_prefix(NGINX_PREFIX) {
             Some(short_name) => !is_supported(short_name),
             None if proxies::misplaced_warning(name).is_some() => true,
-            None if ISSUERS.iter().any(|(_, annotation)| annotation == name) => false,
-            None => ["ingress.kubernetes.io/", "nginx.org/", "cert-manager.io/", "kubernetes.io/tls-acme"]
-                .iter()
-                .any(|part| name.contains(part)),
+            None => ["ingress.kubernetes.io/", "nginx.org/"].iter().any(|part| name.contains(part)),
         },
     )
 }
@@ -142,6 +139,18 @@ pub fn warnings(ingress: &Object) -> Vec<String> {
     non_restricting
         .map(|(name, _)| proxies::misplaced_warning(name).unwrap_or_else(|| ignored_warning(name)))
         .collect()
+}
+
+/// Warnings about the annotations that only cert-manager reads, for a cluster without it.
+pub fn cert_manager_warnings(ingress: &Object) -> Vec<String> {
+    let is_cert_managers =
+        |name: &&String| name.contains("cert-manager.io/") || *name == "kubernetes.io/tls-acme";
+    let names_issuer = |name: &&String| ISSUERS.iter().any(|(_, annotation)| annotation == name);
+
+    let annotations = ingress.0["metadata"]["annotations"].as_object().into_iter().flatten();
+    let ignored =
+        annotations.map(|(name, _)| name).filter(is_cert_managers).filter(|name| !names_issuer(name));
+    ignored.map(|name| format!("{name} has no effect: this release ignores it")).collect()
 }
 
 /// The host names of an Ingress's rules, without those that it borrows.

@@ -85,6 +85,10 @@ pub fn ingress_warnings(requested: &Object, namespace: &str, view: &View) -> Vec
     let mut warnings = ::ingress::ingresses::problems_of(marked.clone());
     warnings.extend(super::network::shared_hosts(&marked, namespace, view));
     warnings.extend(loans::warnings(&marked));
+    if !is_taken_over(Certificate::KIND, view) {
+        warnings.extend(ingress::cert_manager_warnings(&marked));
+    }
+
     warnings
 }
 

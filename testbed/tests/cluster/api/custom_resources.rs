@@ -224,12 +224,20 @@ fn definition_of_certificates_keeps_keys(world: &World) {
     let tls = json!([{"hosts": ["copied.test"], "secretName": "copied"}]);
     world.apply(0, &ingress("copied", json!({"cert-manager.io/cluster-issuer": "old"}), tls));
 
+    let sized =
+        ingress("sized", json!({"cert-manager.io/private-key-size": "384"}), web_tls_spec()).to_string();
+    let apply_sized = || run_with_input(world, &["skein", "apply", "--dry-run=server", "-f", "-"], &sized).1;
+    assert!(apply_sized().contains("cert-manager.io/private-key-size has no effect"));
+
     let data = || ["root", "copied"].map(|name| world.get(0, "secret", name)["data"].take());
     let old_data = data();
     let upstream = definition("cert-manager.io", "v1", "Certificate", "certificates").to_string();
     let (code, output) = run_with_input(world, &["skein", "apply", "-f", "-"], &upstream);
     assert!(code == 0 && output.contains("Certificate default/rsa: it asks for RSA 2048"), "{output}");
     assert!(output.contains("2 object(s) get spec.privateKey"), "{output}");
+
+    let output = apply_sized();
+    assert!(output.contains("sized created") && !output.contains("has no effect"), "{output}");
 
     // The manifest that made the CA does not remove the fields.
     world.apply(0, &certificate("root", "isCA", json!(true)));

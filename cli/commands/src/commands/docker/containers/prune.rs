@@ -32,7 +32,7 @@ pub enum System {
     Df(disk_usage::Df),
     /// Remove stopped containers and unused dangling images.
     Prune {
-        /// Remove all images that no pod or workload uses, not only dangling ones.
+        /// Remove all images that no pod, workload or kept revision uses, not only dangling ones.
         #[arg(short, long)]
         all: bool,
         /// Also remove unused anonymous volumes.

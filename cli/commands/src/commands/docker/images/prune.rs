@@ -13,7 +13,7 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub struct Prune {
-    /// Remove all images that no pod or workload uses, not only dangling ones.
+    /// Remove all images that no pod, workload or kept revision uses, not only dangling ones.
     #[arg(short, long)]
     pub all: bool,
     /// Do not prompt for confirmation.
@@ -23,8 +23,11 @@ pub struct Prune {
 
 impl Prune {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let scope =
-            if self.all { "all images that no pod or workload uses" } else { "all unused dangling images" };
+        let scope = if self.all {
+            "all images that no pod, workload or kept revision uses"
+        } else {
+            "all unused dangling images"
+        };
         if !self.force && !output::is_confirmed(&format!("This will remove {scope}."))? {
             return Ok(());
         }

@@ -206,7 +206,7 @@ pub struct Flags {
     pub privileged: bool,
     #[arg(help = "Add a device of the node, or a directory of devices: PATH[:CONTAINER_PATH][:rwm]; or a CDI device (experimental): VENDOR/CLASS=NAME", long, help_heading = SECURITY)]
     pub device: Vec<String>,
-    /// GPUs for this container alone, through CDI (experimental): all, a number, or device=NAME.
+    /// GPUs for this container, through CDI (experimental): all, a number, or device=NAME.
     #[arg(long, value_name = "GPUS", help_heading = SECURITY)]
     pub gpus: Vec<String>,
     /// Security option: no-new-privileges, seccomp=unconfined, socketcall=allow, label=disable, apparmor=unconfined or apparmor=PROFILE.

@@ -54,6 +54,9 @@ prepare() {
     mkdir -p /etc/cdi
     echo '{cdiVersion: 0.6.0, kind: soak.test/device, devices: [{name: a, containerEdits: {deviceNodes: [{path: /dev/a, hostPath: /dev/full}]}}]}' \
         >/etc/cdi/soak.yaml
+    echo '{cdiVersion: 0.6.0, kind: soak.test/shared, devices: [{name: a, containerEdits: {deviceNodes: [{path: /dev/a, hostPath: /dev/random}]}}]}' \
+        >/etc/cdi/shared.yaml
+    skein annotate node "$HOSTNAME" skein.dev/device-sharing=soak.test/shared=2
 
     # Under this name, the built-in registry is pulled from like any other.
     skein user add "$registry_user" --password-stdin <<<soak-password
@@ -128,6 +131,39 @@ SCRIPT
 # The node has one such device, so the next round fails unless this one has freed it.
 repeat_device() {
     eventually skein run --rm --name "$name" --device soak.test/device=a small:1 test -c /dev/a
+}
+
+# The node's device has two shares, so a later round fails unless this one has freed both.
+repeat_shared_device() {
+    local uses='resources: {limits: {soak.test/shared: 1}}' number
+    for number in 1 2; do
+        apply <<YAML
+{apiVersion: v1, kind: Pod, metadata: {name: $name-$number}, spec: {$pod, nodeSelector: {kubernetes.io/hostname: $HOSTNAME},
+  containers: [{$server, $uses}]}}
+YAML
+    done
+
+    skein wait --for=condition=Ready "pod/$name-1" "pod/$name-2" --timeout=90s
+    skein delete pod "$name-1" "$name-2"
+}
+
+# The ACME issuer is deleted while it waits to try its CA again.
+repeat_certificates() {
+    local version='apiVersion: cert-manager.io/v1'
+    apply <<YAML
+{$version, kind: Issuer, metadata: {name: $name}, spec: {selfSigned: {}}}
+---
+{$version, kind: Certificate, metadata: {name: $name}, spec: {secretName: $name, dnsNames: [$name.test], issuerRef: {name: $name}}}
+---
+{$version, kind: Issuer, metadata: {name: $name-acme}, spec: {acme: {server: "https://127.0.0.1:1/", privateKeySecretRef: {name: $name-account}}}}
+---
+{$version, kind: Certificate, metadata: {name: $name-acme}, spec: {secretName: $name-acme, dnsNames: [$name.test], issuerRef: {name: $name-acme}}}
+YAML
+    skein wait --for=condition=Ready "certificate/$name" --timeout=90s
+    eventually prints refused skein get issuer "$name-acme" --output yaml
+
+    skein delete certificate,issuer "$name" "$name-acme"
+    skein delete secret --ignore-not-found "$name" "$name-acme" "$name-account"
 }
 
 # Plays the part of another scheduler.
@@ -556,6 +592,34 @@ SCRIPT
     for backup in $(skein backup ls | awk '/[(](preliminary|before-update)[)]/ { print $1 }'); do
         eventually skein backup rm "$backup"
     done
+}
+
+# Runs alone, because the Ingresses take the pool's address. A CGI program is the webhook of a provider with one server.
+maintain_floating_address() {
+    local floating=198.51.100.1 webhook
+    mkdir "$directory/cgi-bin"
+    echo null >"$directory/server"
+    install /dev/stdin "$directory/cgi-bin/provider" <<SCRIPT
+#!/bin/sh
+[ "\$REQUEST_METHOD" = GET ] || echo '"only"' >$directory/server
+printf 'Content-Type: application/json\r\n\r\n{"addresses": [{"address": "$floating", "server": %s}]}' "\$(cat $directory/server)"
+SCRIPT
+    busybox httpd -f -p "$address:8081" -h "$directory" >/dev/null 2>&1 &
+    webhook=$!
+
+    skein annotate --overwrite node "$HOSTNAME" skein.dev/server-id=only
+    skein create secret generic "$name" --namespace kube-system --from-literal token=soak
+    skein address-pool add $floating --name "$name" --provider webhook --endpoint "http://$address:8081/cgi-bin/provider" --secret "$name"
+    eventually prints $floating skein get ingress steady
+
+    skein patch service skein-ingress --namespace kube-system --patch '{"spec": {"type": "ClusterIP"}}'
+    eventually skein address-pool rm "$name"
+    skein delete service skein-ingress --namespace kube-system --ignore-not-found
+    eventually prints "$address" skein get ingress steady
+    skein delete secret "$name" --namespace kube-system
+
+    kill $webhook
+    wait $webhook || true
 }
 
 # Runs alone, because a node that is joining or leaving would refuse the plan.

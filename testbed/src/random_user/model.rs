@@ -34,6 +34,8 @@ pub struct Model {
     pub added_node_count: usize,
     /// A dry run precedes each deploy and apply.
     pub previews: bool,
+    /// What no later step may harm, by name, each with a shell line that succeeds while it works.
+    pub bystanders: BTreeMap<&'static str, String>,
     last_number: u32,
 }
 

@@ -156,6 +156,7 @@ impl Player<'_> {
             Action::Kept { tags, volumes } => self.check_kept(tags, volumes),
             Action::Restart(expectations) => self.restart(expectations),
             Action::Restored(expectations) => self.wait_for_all(expectations, Check::Kept),
+            Action::Unharmed(line) => self.wait_until_unharmed(line),
         }
     }
 

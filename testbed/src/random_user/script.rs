@@ -28,6 +28,8 @@ pub enum Action {
     Restart(Vec<Expectation>),
     /// A volume has been restored, so its pods return with these marks.
     Restored(Vec<Expectation>),
+    /// This shell line succeeds once the pods have returned.
+    Unharmed(String),
 }
 
 /// A shell line. With faults it is repeated until it has its result, so it must be safe to repeat.
@@ -99,6 +101,7 @@ impl fmt::Display for Script {
                 Action::Run(Command { line, result: Expected::Failure(_) }) => writeln!(f, "! {line}")?,
                 Action::Run(command) => writeln!(f, "{}", command.line)?,
                 Action::Preview(command) => writeln!(f, "{}\n{}", command.dry_run(), command.line)?,
+                Action::Unharmed(line) => writeln!(f, "until {line}; do sleep 1; done")?,
                 Action::Fault(fault) => writeln!(f, "skein-testbed {fault}")?,
                 Action::AddWitness => writeln!(f, "# Join another machine with 'skein join --witness'.")?,
                 Action::Mark(number, expectations) => {

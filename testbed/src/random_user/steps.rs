@@ -1,5 +1,6 @@
 //! The kinds of steps. Each is one function, which changes the model and appends commands to the script.
 
+mod bystanders;
 mod data;
 mod deletions;
 mod nodes;
@@ -67,6 +68,9 @@ pub static KINDS: &[Kind] = &[
     kind("kill", nodes::kill),
     kind("replace-node", nodes::replace),
     kind("witness", nodes::replace_by_witness),
+    kind("private-ca", bystanders::create_authority),
+    kind("share-device", bystanders::share_device),
+    kind("provision", bystanders::provision),
 ];
 
 impl Kind {
@@ -194,6 +198,10 @@ fn check(user: &mut User) -> Option<()> {
     let mut expectations = user.model.stack_expectations();
     expectations.extend(user.model.site_expectation());
     user.script.push(Action::Restart(expectations));
+
+    for line in user.model.bystanders.values() {
+        user.script.push(Action::Unharmed(line.clone()));
+    }
 
     user.mark();
     Some(())

@@ -108,6 +108,15 @@ impl Player<'_> {
             .try_for_each(|expected| self.wait_for(expected, check, || self.observe(expected, check)))
     }
 
+    pub(super) fn wait_until_unharmed(&self, line: &str) -> Result<(), Finding> {
+        let succeeds = || (self.shell(line).code == Some(0)).then_some(());
+
+        match clock::poll(self.cluster.scaled(RETURN_TIMEOUT), POLL_INTERVAL, succeeds) {
+            Some(()) => Ok(()),
+            None => Check::Kept.fails(format!("'{line}' keeps failing:\n{}", self.shell(line).output)),
+        }
+    }
+
     /// A fault may take a pod away just after the command, but never brings a wrong one.
     pub(super) fn check_reached(&self, expectations: &[Expectation]) -> Result<(), Finding> {
         if self.faults.is_some() {

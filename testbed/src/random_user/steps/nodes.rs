@@ -2,7 +2,7 @@
 
 use rand::RngExt;
 
-use super::User;
+use super::{User, bystanders};
 use crate::random_user::model::NODE_COUNT;
 use crate::random_user::script::{Action, Expected};
 
@@ -37,6 +37,9 @@ pub fn kill(user: &mut User) -> Option<()> {
     }
 
     user.script.push(Action::Fault(format!("start {node}")));
+    if node == user.model.nodes[0] {
+        bystanders::after_boot_of_first_node(user);
+    }
     Some(())
 }
 

@@ -1,5 +1,6 @@
 //! The fuzz target for short texts from users: an `AuthenticationConfiguration`, volume options, detach keys, reboot
-//! windows, Docker's updates and GPU requests, names in messages, and `/skein/v1` routes. Each parser gets every input.
+//! windows, Docker's updates and GPU requests, holds, sizes, providers' endpoints, names in messages, and `/skein/v1`
+//! routes. Each parser gets every input.
 
 use agent_objects::access::oidc::configuration::Configuration;
 use api::Object;
@@ -8,6 +9,7 @@ use api::skein_v1::{Endpoint, RebootWindow};
 use docker_compat::create::update::Update;
 use docker_compat::detach_keys::DetachKeys;
 use docker_compat::driver::Driver;
+use docker_compat::stack::availability;
 use docker_compat::{devices, wording};
 use hyper::Method;
 use serde_json::{Value, json};
@@ -34,6 +36,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
         r#"{"Memory": 67108864, "MemorySwap": -1, "NanoCpus": 500000000, "RestartPolicy": {"Name": "always"}}"#,
         "driver=nvidia,count=2,capabilities=gpu",
         "nvidia.com/gpu=4,amd.com/gpu=2",
+        "1m30.5s",
+        "1.5Gi",
+        "https://api.example:8443/v1",
     ];
 
     texts.map(Vec::from).into()
@@ -48,6 +53,10 @@ pub fn check(bytes: &[u8]) -> Result<bool, String> {
         check_nfs_options(&text)?,
         check_detach_keys(&text)?,
         check_reboot_window(&text)?,
+        check_hold(&text)?,
+        availability::parse_hold(&text).is_ok(),
+        availability::parse_size(&text).is_ok(),
+        api::balancer::provider::endpoint_problem(&text).is_none(),
         is_container_update(&text),
         devices::parse_gpus(&text).is_ok(),
         api::devices::sharing::Sharing::parse(&text).is_ok(),
@@ -94,6 +103,16 @@ fn check_reboot_window(text: &str) -> Result<bool, String> {
     match window.to_string().parse::<RebootWindow>() {
         Ok(stored) if stored == window => Ok(true),
         other => Err(format!("the stored window {window} reads as {other:?}")),
+    }
+}
+
+/// The stored form has whole milliseconds.
+fn check_hold(text: &str) -> Result<bool, String> {
+    let Ok(limit) = api::hold::parse(text) else { return Ok(false) };
+
+    match api::hold::parse(&api::hold::format(limit)) {
+        Ok(stored) if stored.as_millis() == limit.as_millis() => Ok(true),
+        other => Err(format!("the stored hold of {limit:?} reads as {other:?}")),
     }
 }
 

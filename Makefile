@@ -234,7 +234,8 @@ leaks: ## Create and delete pods, and look for leaked resources
 #: upgrade upgrade-data upgrade-features upgrade-rotation upgrade-previous takeover
 #: removal example doctor devices memory pressure connections swap unit network
 #: drills shutdown plug reset nfs encrypt encryption debian13 selinux arm64 minimal
-#: host volumes docker kubelet demo cgroup2 cgroup2-kernel
+#: host volumes docker kubelet demo cgroup2
+#: cgroup2-kernel, or its parts cgroup2-runtime and cgroup2-netfabric
 vm: ## Test the package, shutdown and power loss in QEMU
 	@$(SETUP_CLUSTER) vm package $(if $(filter docker demo cgroup2%,$(or $(ARGS),cgroup2)),test) $(if $(filter upgrade-features upgrade-rotation upgrade-previous,$(or $(ARGS),upgrade-features)),vm-replicated)
 	@ARCH= scripts/package.sh

@@ -69,3 +69,13 @@ inputs fuzz-targets '*/fuzzing.rs' '*codec.rs' '*/wire.rs'
 inputs api-parsers 'crates/api/src/document*' 'crates/api/src/manifest*' 'crates/api/src/protobuf*'
 inputs stream-parsers 'agent/server/src/server/pod_streams/spdy*' crates/ingress/src/framing.rs
 inputs file-parsers 'crates/images/src/dockerfile*' crates/scenario/src/document.rs 'cli/commands/src/commands/docker/stack/upload*'
+inputs object-parsers 'crates/api/src/patch*' 'crates/api/src/stacks*' 'crates/api/src/nfs*' crates/api/src/{go_template,hold}.rs crates/api/src/devices/sharing.rs \
+    crates/api/src/skein_v1/{endpoint,reboots/window}.rs 'crates/custom-resources/src/rules*' 'crates/custom-resources/src/policies*' \
+    crates/docker-compat/src/{create/update,detach_keys,devices,driver,stack/availability}.rs agent/server/src/fuzzing/settings.rs "${without_tests[@]}"
+inputs credential-parsers crates/portable/src/certificates.rs 'agent/objects/src/access/oidc*' crates/images/src/registry/logins.rs "${without_tests[@]}"
+inputs route-parsers 'crates/ingress/src/ingresses*' 'crates/ingress/src/gateway*' 'crates/ingress/src/fuzzing*' crates/ingress/src/{cors,origin,template}.rs \
+    crates/api/src/ingress/loans.rs "${without_tests[@]}"
+inputs response-parsers 'crates/ingress/src/acme/dns*' agent/network/src/network/providers/protocol.rs agent/cluster/src/mesh/wire.rs \
+    agent/storage/src/replication/status.rs agent/operations/src/problems/listeners.rs agent/server/src/server/docker_api/top.rs \
+    netfabric/src/{docker,firewall/tracking}.rs "${without_tests[@]}"
+inputs node-parsers 'crates/runtime/src/cdi*' cli/commands/src/commands/cluster/document/file.rs 'crates/images/src/store/archive*' "${without_tests[@]}"

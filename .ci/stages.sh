@@ -46,6 +46,14 @@ vm_stage() { stage "$1" "$2" "binaries${3:+ $3}" "vm $4" "$5" "make vm ARGS=\"$6
 # replicated_stage NAME MINUTES NEEDS INPUTS PURPOSE ARGUMENTS
 replicated_stage() { stage "$1" "$2" "binaries${3:+ $3}" "vm-replicated $4" "$5" "make vm-replicated ARGS=\"$6\""; }
 
+# guided_stage NAME INPUTS SUBJECT TARGET...: ten minutes for each target, two at a time.
+guided_stage() {
+    local targets=("${@:4}")
+    local rounds=$(((${#targets[@]} + 1) / 2))
+
+    stage "$1" $((10 * rounds + 1)) guided-fuzzer "fuzz-driver $2" "Coverage-guided fuzzing of $3" "make fuzz-guided SECONDS=600 TARGET=\"${targets[*]}\""
+}
+
 # The programs in the user's cache directory would not find the checkout's.
 prerequisite binaries 15 "The release binaries" \
     ".ci/binaries.sh $(hash_of '' shipped)" ".ci/binaries.sh $(hash_of '' shipped) --check" \
@@ -170,12 +178,17 @@ stage seeds-fencing 5 "" fencing "More seeds of the simulation of fencing" '
 
 stage fuzz-1 16 simulators "fuzz-driver fuzz-targets api-parsers stream-parsers file-parsers" "Fuzzing of every decoder" \
     'make fuzz SECONDS=915 SEED=$seed'
-stage fuzz-guided-api 11 guided-fuzzer "fuzz-driver api-parsers" "Coverage-guided fuzzing of manifests and protobuf" \
-    'make fuzz-guided SECONDS=600 TARGET="manifest protobuf"'
-stage fuzz-guided-streams 11 guided-fuzzer "fuzz-driver stream-parsers" "Coverage-guided fuzzing of SPDY and HTTP framing" \
-    'make fuzz-guided SECONDS=600 TARGET="spdy http-framing"'
-stage fuzz-guided-files 21 guided-fuzzer "fuzz-driver file-parsers" "Coverage-guided fuzzing of Dockerfiles, scenarios and Compose files" \
-    'make fuzz-guided SECONDS=600 TARGET="dockerfile scenario compose-file"'
+guided_stage fuzz-guided-api api-parsers "manifests and protobuf" manifest protobuf
+guided_stage fuzz-guided-streams stream-parsers "SPDY and HTTP framing" spdy http-framing
+guided_stage fuzz-guided-files file-parsers "Dockerfiles, scenarios, Compose files and their variables" \
+    dockerfile scenario compose-file compose-variables
+guided_stage fuzz-guided-objects object-parsers "patches, CEL, templates and settings" patch admission-cel stack-template user-settings
+guided_stage fuzz-guided-credentials credential-parsers "signing requests, OpenID Connect and registry logins" \
+    signing-request id-token provider-document registry-login
+guided_stage fuzz-guided-routes route-parsers "Ingresses, Gateways and their requests" ingress-annotations lent-paths gateway-rule ingress-request
+guided_stage fuzz-guided-responses response-parsers "what DNS servers, providers, members and a node's tools send" \
+    dns-response floating-addresses gossip-envelope system-output
+guided_stage fuzz-guided-node node-parsers "CDI files, cluster files and image archives" cdi-file cluster-file user-archive
 
 vm_stage vm-upgrade 10 build-1b41fc6 "formats vm-upgrade" "skein upgrade and its rollback, under systemd" upgrade
 vm_stage vm-upgrade-data 10 build-ab0409d "formats vm-upgrade" "An upgrade under load, and a power loss" upgrade-data
@@ -230,7 +243,10 @@ for shard in {1..8}; do
     stage "cgroup2-$shard" 20 "binaries test-programs setup-uml" "cgroups uml" "The kernel and cluster tests on cgroup v2: part $shard of 8" \
         "make test-cgroup2 SHARD=$shard/8"
 done
-vm_stage vm-cgroup2-kernel 23 test-programs "runtime netlink kernel-tests vm-hosts" "The kernel tests on Debian 13's kernel, with AppArmor" cgroup2-kernel
+vm_stage vm-cgroup2-runtime 18 test-programs "runtime kernel-tests vm-hosts" \
+    "The kernel tests of containers and images on Debian 13's kernel, with AppArmor" cgroup2-runtime
+vm_stage vm-cgroup2-netfabric 20 test-programs "netlink kernel-tests vm-hosts" \
+    "The kernel tests of networking on Debian 13's kernel, with WireGuard" cgroup2-netfabric
 
 # The parts of the gate.
 group slow upgrade-7deed22 postgres deploys updates deletions machines memory nginx sabotage random-user-checks waits
@@ -240,10 +256,11 @@ group vm-systemd vm-upgrade-previous vm-lifecycle
 # Stages that run in several pieces.
 group clustered clustered-etcd clustered-redis clustered-patroni
 group seeds-cluster seeds-cluster-1 seeds-cluster-2 seeds-cluster-planted
-group fuzz-guided fuzz-guided-api fuzz-guided-streams fuzz-guided-files
+group fuzz-guided fuzz-guided-{api,streams,files,objects,credentials,routes,responses,node}
 group vm-replicated-13 vm-replicated-13-1 vm-replicated-13-2
 group vm-replicated-backups vm-replicated-restores vm-replicated-backups-1 vm-replicated-backups-2
 group vm-cgroup2 vm-workstation cgroup2
+group vm-cgroup2-kernel vm-cgroup2-runtime vm-cgroup2-netfabric
 
 # Other names of a stage.
 group chaos-addresses chaos-cluster

@@ -85,14 +85,21 @@ check_cgroup2() {
     expect_no_cgroups
 }
 
-check_cgroup2-kernel() {
-    local suites=(runtime/kernel images/kernel netfabric/kernel testbed/hosts)
+check_cgroup2-runtime() {
+    local suites=(runtime/kernel images/kernel testbed/hosts)
     local name
 
     test_workstation "${suites[@]}" runtime/runtime-host
     for name in "${suites[@]}"; do
         run_tests "$name" '--skip _needs_cgroup_v1'
     done
+    expect_no_cgroups
+}
+
+check_cgroup2-netfabric() {
+    test_workstation netfabric/kernel
+    run_tests netfabric/kernel '--skip _needs_cgroup_v1'
+
     # This kernel has WireGuard.
     run_tests netfabric/kernel '--ignored encryption'
     expect_no_cgroups

@@ -11,7 +11,10 @@ PATIENCE=${PATIENCE:-$((3 * ${SKEIN_TEST_SLOWDOWN:-1}))}
 cd "$(dirname "$0")/../.."
 # The first seven, and nfs and all after it, have machines of their own. Each of the others goes on with what those before have left; host2 is a stranger afterwards.
 # A new check also belongs in one of the vm stages of .ci/stages.sh.
-checks=(upgrade upgrade-data upgrade-features upgrade-rotation upgrade-previous takeover removal example doctor devices memory pressure connections swap unit network drills shutdown plug reset nfs encrypt encryption debian13 selinux arm64 minimal host volumes docker kubelet demo cgroup2 cgroup2-kernel)
+checks=(upgrade upgrade-data upgrade-features upgrade-rotation upgrade-previous takeover removal example doctor devices memory pressure connections swap unit network drills shutdown plug reset nfs encrypt encryption debian13 selinux arm64 minimal host volumes docker kubelet demo cgroup2 cgroup2-runtime cgroup2-netfabric)
+# cgroup2-kernel stands for both of its parts.
+read -ra named <<<"${*/cgroup2-kernel/cgroup2-runtime cgroup2-netfabric}"
+set -- "${named[@]}"
 for check in "$@"; do
     [[ " ${checks[*]} " = *" $check "* ]] || { echo "vm: there is no check '$check', only: ${checks[*]}" >&2; exit 2; }
 done

@@ -280,6 +280,7 @@ needs_of() {
             need_program sudo
             needs_of_conda_forge
             needs_of_python
+            need_program gpg gnupg   # for the credential helper's store
             need_program named bind9 # for the DNS-01 challenge
             ;;
     esac

@@ -221,6 +221,17 @@ pod_libraries() {
     cp "$libraries" "$target/installed"
 }
 
+# unpack_once DIRECTORY PACKAGE...: unpacks packages of this machine's system into a directory of .cache.
+unpack_once() {
+    local directory=.cache/$1
+    shift
+    [ "$(cat "$directory/installed" 2>/dev/null)" != "$*" ] || return 0
+
+    rm -rf "$directory"
+    unpack_packages "$(dpkg --print-architecture)" "$directory" "$@"
+    echo "$*" >"$directory/installed"
+}
+
 third_party_programs() {
     conda_forge programs "traefik=$TRAEFIK" "prometheus=$PROMETHEUS" "docker-buildx=$BUILDX"
     conda_forge helm "kubernetes-helm=$HELM"
@@ -237,14 +248,17 @@ third_party_programs() {
         pip_install --target .cache/programs/patroni "patroni==$PATRONI"
     fi
     # Installing rsyslog would replace this machine's own log daemon.
-    if [ ! -x .cache/programs/rsyslog/usr/sbin/rsyslogd ]; then
-        unpack_packages "$(dpkg --print-architecture)" .cache/programs/rsyslog rsyslog libestr0 libfastjson4
-    fi
+    unpack_once programs/rsyslog rsyslog libestr0 libfastjson4
 
     # Unpacked, so that this machine gets no routing daemon.
-    if [ ! -x .cache/programs/routing/usr/sbin/bird ]; then
-        unpack_packages "$(dpkg --print-architecture)" .cache/programs/routing bird2 libssh-gcrypt-4 frr libyang2 libc-ares2 libjson-c5
-    fi
+    unpack_once programs/routing bird2 libssh-gcrypt-4 frr libyang2 libc-ares2 libjson-c5
+
+    # So are these, which would add services, network hooks or a desktop's libraries.
+    unpack_once programs/network-clients isc-dhcp-client wireguard-tools wireguard-go \
+        openvpn liblzo2-2 liblz4-1 libnl-3-200 libnl-genl-3-200 libpkcs11-helper1
+    unpack_once programs/credential-helper golang-docker-credential-helpers pass tree
+    unpack_once programs/glewlwyd glewlwyd libconfig9 libmariadb3 libpq5 sqlite3 libsqlite3-0 liborcania2.3 libyder2.0 libhoel1.4 \
+        librhonabwy1.1 libmicrohttpd12 libulfius2.7 libiddawc1.1 liboath0 libcbor0.8 libjansson4 libcurl3-gnutls
 
     pod_libraries kopf requirements.txt
     pod_libraries docker-python docker-requirements.txt

@@ -3,9 +3,12 @@
 
 mod acme_accounts;
 mod backups;
+mod credential_helper;
+mod dhcp;
 mod dns_challenge;
 mod docker;
 mod gateway;
+mod glewlwyd;
 mod helm;
 mod infrastructure;
 mod lent_paths;
@@ -18,6 +21,7 @@ mod scheduler;
 mod shared_gpu;
 mod slow_ca;
 mod stack;
+mod vpn;
 mod webhook;
 
 use std::collections::BTreeSet;
@@ -35,6 +39,19 @@ pub fn copy_program(world: &World, path: &str, index: usize) {
     let to = world.host(index).srv_path();
     let copy_status = std::process::Command::new("cp").arg("-rL").args([from, to]).status();
     assert!(copy_status.unwrap().success(), "run 'scripts/setup.sh programs' first");
+}
+
+/// Installs unpacked Debian packages in a node's /usr/local, which lasts until the node is killed.
+fn install_packages(world: &World, name: &str, index: usize) {
+    copy_program(world, &format!("programs/{name}"), index);
+
+    let script = format!(
+        "cd /srv/{name}
+        for program in sbin/* usr/bin/* usr/sbin/*; do [ ! -f $program ] || ln -sf $PWD/$program /usr/local/bin; done
+        printf '%s\\n' $PWD/lib/*-linux-gnu $PWD/usr/lib/*-linux-gnu >/etc/ld.so.conf.d/{name}.conf
+        ldconfig"
+    );
+    world.run(index, &["sh", "-ec", &script]);
 }
 
 /// Loads `postgres-python:15`, which is large and slow to copy to the other nodes.

@@ -27,18 +27,18 @@ fn with_two_networks(hosts: usize, name: &str) -> World {
     world
 }
 
-fn join_line(world: &World, arguments: &str) -> String {
+pub fn join_line(world: &World, arguments: &str) -> String {
     format!("skein join {arguments} --token {}", world.join_command(0)[4])
 }
 
 /// A node's address on the first host's member list.
-fn listed(world: &World, index: usize) -> String {
+pub fn listed(world: &World, index: usize) -> String {
     let status = world.status(0).unwrap_or_default();
     status["members"][index]["address"].as_str().unwrap_or("").replace(":7443", "")
 }
 
 /// The messages of a node's events.
-fn moves(world: &World, index: usize) -> Vec<String> {
+pub fn moves(world: &World, index: usize) -> Vec<String> {
     let mut events = world.get_list(0, "events");
     events.retain(|event| {
         event["reason"] == "AddressChanged" && event["involvedObject"]["name"] == world.host(index).name()
@@ -47,13 +47,13 @@ fn moves(world: &World, index: usize) -> Vec<String> {
 }
 
 #[track_caller]
-fn assert_moved(world: &World, index: usize, text: &str) {
+pub fn assert_moved(world: &World, index: usize, text: &str) {
     let moves = moves(world, index);
     assert!(moves.iter().any(|message| message.contains(text)), "{moves:?}");
 }
 
 /// Waits until a node has this address, and reaches the first host's pod.
-fn until_works_at(world: &World, index: usize, address: &str) {
+pub fn until_works_at(world: &World, index: usize, address: &str) {
     world.until(&format!("the node uses {address}"), || {
         let node = world.get(0, "node", world.host(index).name());
         listed(world, index) == address && node["status"]["addresses"][0]["address"] == address

@@ -161,6 +161,11 @@ stage clustered-patroni 9 binaries "fencing clustered-tests" "Patroni through a 
 stage soak-real-time 152 binaries "retention soak-tests" "No resource grows under steady churn, with the real retention" \
     'make soak PROFILE=dist HOURS=2.5'
 
+for part in 1 2 3; do
+    stage "chaos-store-$part" 22 binaries store "The store's consistency under faults, on five nodes: part $part of an hour" \
+        'make chaos-store PROFILE=dist SECONDS=1200 HOSTS=5 SEED=$seed'
+done
+
 stage seeds 10 simulators store "New seeds of the Raft simulator" 'make sim SEEDS=1500 FROM=$seed'
 for part in 1 2; do
     stage "seeds-cluster-$part" 20 simulators "store cores control" "New seeds of the cluster simulator: part $part of 2" \
@@ -255,6 +260,7 @@ group vm-systemd vm-upgrade-previous vm-lifecycle
 
 # Stages that run in several pieces.
 group clustered clustered-etcd clustered-redis clustered-patroni
+group chaos-store chaos-store-{1,2,3}
 group seeds-cluster seeds-cluster-1 seeds-cluster-2 seeds-cluster-planted
 group fuzz-guided fuzz-guided-{api,streams,files,objects,credentials,routes,responses,node}
 group vm-replicated-13 vm-replicated-13-1 vm-replicated-13-2

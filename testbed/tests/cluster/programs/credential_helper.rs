@@ -8,12 +8,11 @@ use crate::support::shell::sh;
 use crate::support::world::{World, pod};
 
 const CREATE_STORE: &str = "
-export HOME=/root
-rm -rf /root/.gnupg /root/.password-store /root/.docker
+export HOME=/srv
 gpg --batch --passphrase '' --quick-generate-key node future-default default never
 pass init node
-mkdir /root/.docker
-echo '{\"credsStore\": \"pass\"}' >/root/.docker/config.json
+mkdir /srv/.docker
+echo '{\"credsStore\": \"pass\"}' >/srv/.docker/config.json
 ";
 
 fn until_status_has(world: &World, text: &str) {
@@ -22,7 +21,9 @@ fn until_status_has(world: &World, text: &str) {
 
 #[test]
 fn pods_pull_with_the_login_that_the_helper_stores() {
-    let world = &World::cluster(2, "credential-helper");
+    let world = &World::unjoined_with_variable(2, "credential-helper", "HOME=/srv");
+    world.form_cluster();
+
     let (_server, registry) = start_registry(world, 5003, true);
     let image = format!("{registry}/private:1");
 
@@ -35,7 +36,6 @@ fn pods_pull_with_the_login_that_the_helper_stores() {
         "skopeo --insecure-policy copy --dest-tls-verify=false --dest-creds user:secret --preserve-digests";
     sh(world, 1, &format!("{copy} oci-archive:/srv/private.tar docker://{image}"));
 
-    // The node's root file system is an overlay, so this leaves the machine's own files alone.
     install_packages(world, "credential-helper", 0);
     world.run(0, &["sh", "-ec", CREATE_STORE]);
 
@@ -53,10 +53,10 @@ fn pods_pull_with_the_login_that_the_helper_stores() {
     sh(
         world,
         0,
-        &format!("echo secret | HOME=/root skein login {registry} --username user --password-stdin"),
+        &format!("echo secret | HOME=/srv skein login {registry} --username user --password-stdin"),
     );
-    assert!(!sh(world, 0, "cat /root/.docker/config.json").contains("\"auth\""));
-    assert!(sh(world, 0, "HOME=/root docker-credential-pass list").contains(&registry));
+    assert!(!sh(world, 0, "cat /srv/.docker/config.json").contains("\"auth\""));
+    assert!(sh(world, 0, "HOME=/srv docker-credential-pass list").contains(&registry));
 
     until_status_has(world, "Succeeded");
 }

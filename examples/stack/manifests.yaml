@@ -212,6 +212,7 @@ kind: Deployment
 metadata:
   annotations:
     skein.dev/deferred-task: none
+    skein.dev/depends-on: '{"db":"healthy"}'
     skein.dev/first-hostname: tally-web-1
     skein.dev/rollback-on-failure: 'true'
     skein.dev/stable-address: 'true'
@@ -312,6 +313,7 @@ kind: Deployment
 metadata:
   annotations:
     skein.dev/deferred-task: none
+    skein.dev/depends-on: '{"db":"healthy"}'
     skein.dev/first-hostname: tally-worker-1
     skein.dev/stable-address: 'true'
   labels:

@@ -22,4 +22,5 @@ pub mod ranges;
 pub mod readdressing;
 pub mod routed_pools;
 pub mod services;
+mod slow_links;
 pub mod two_networks;

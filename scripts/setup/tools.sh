@@ -221,14 +221,17 @@ pod_libraries() {
     cp "$libraries" "$target/installed"
 }
 
-# unpack_once DIRECTORY PACKAGE...: unpacks packages of this machine's system into a directory of .cache.
+# unpack_once DIRECTORY PACKAGE...: unpacks packages of this machine's system into a directory of .cache. $architecture selects another.
 unpack_once() {
     local directory=.cache/$1
     shift
     [ "$(cat "$directory/installed" 2>/dev/null)" != "$*" ] || return 0
 
     rm -rf "$directory"
-    unpack_packages "$(dpkg --print-architecture)" "$directory" "$@"
+    unpack_packages "${architecture:-$(dpkg --print-architecture)}" "$directory" "$@"
+
+    # Tests copy the directory with what its links lead to.
+    find "$directory" -xtype l -delete
     echo "$*" >"$directory/installed"
 }
 
@@ -259,6 +262,9 @@ third_party_programs() {
     unpack_once programs/credential-helper golang-docker-credential-helpers pass tree
     unpack_once programs/glewlwyd glewlwyd libconfig9 libmariadb3 libpq5 sqlite3 libsqlite3-0 liborcania2.3 libyder2.0 libhoel1.4 \
         librhonabwy1.1 libmicrohttpd12 libulfius2.7 libiddawc1.1 liboath0 libcbor0.8 libjansson4 libcurl3-gnutls
+    if [ "$(machine_arch)" = amd64 ]; then
+        architecture=i386 unpack_once programs/wine wine wine32 libwine libz-mingw-w64 libc6 libgcc-s1
+    fi
 
     pod_libraries kopf requirements.txt
     pod_libraries docker-python docker-requirements.txt

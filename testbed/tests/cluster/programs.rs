@@ -23,6 +23,7 @@ mod slow_ca;
 mod stack;
 mod vpn;
 mod webhook;
+mod wine;
 
 use std::collections::BTreeSet;
 

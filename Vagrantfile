@@ -1,7 +1,7 @@
 # Three Debian 12 machines with skein's package, for trying it by hand: `sudo make box`, `vagrant up`, `vagrant ssh skein1`.
 #
 # That box is built here, for libvirt; with VirtualBox, or after `make package` alone, Debian's is downloaded.
-# SKEIN_EMULATE=1 is for a host whose KVM does not work. Nothing automatic runs this file: `make vm` makes its own machines.
+# SKEIN_EMULATE=1 is for a host whose KVM does not work. testbed/vm/vagrant.sh tests this file; `make vm` makes its own machines.
 
 box = "#{__dir__}/.cache/vm/skein.box"
 package = Dir["#{__dir__}/target/dist/skein_*.deb"].max

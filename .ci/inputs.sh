@@ -30,6 +30,7 @@ inputs vm-replicated testbed/vm/replicated testbed/vm/{image,minimal}.sh
 inputs vm-encryption testbed/vm/encryption.sh
 inputs vm-nfs testbed/vm/nfs.sh
 inputs vm-selinux testbed/vm/selinux.sh
+inputs vagrant Vagrantfile testbed/vm/{box,image,vagrant}.sh
 inputs rpm-tests scripts/rpm-test.sh scripts/rpm.sh
 inputs rustdoc-script scripts/rustdoc.sh
 inputs upgrade-tests 'testbed/tests/cluster/upgrade*'

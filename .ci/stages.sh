@@ -201,6 +201,7 @@ vm_stage vm-upgrade-features 15 build-469c8bf "formats vm-upgrade" "New features
 vm_stage vm-upgrade-rotation 10 build-d64dd23 "formats vm-upgrade" "An upgrade from 0.3.0 during a key rotation" upgrade-rotation
 stage rpm 2 binaries "packaging rpm-tests" "Installation, upgrade and removal of the .rpm, in a scratch root" \
     'make package ARCH= && scripts/setup.sh demo && scripts/rpm-test.sh'
+stage vagrant 12 binaries "vagrant packaging" "Vagrant with libvirt: three machines form a cluster, and one loses power" 'make box && testbed/vm/vagrant.sh'
 vm_stage vm-package 5 "" packaging "Installation and removal of the package" "takeover removal"
 vm_stage vm-cluster 20 "" "packaging runtime" "The README's example, devices, memory, drills, shutdown and power loss" \
     "example doctor devices memory swap unit network drills shutdown plug reset"

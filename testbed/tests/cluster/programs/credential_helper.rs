@@ -50,11 +50,7 @@ fn pods_pull_with_the_login_that_the_helper_stores() {
     world.apply(0, &private);
     until_status_has(world, "docker-credential-pass");
 
-    sh(
-        world,
-        0,
-        &format!("echo secret | HOME=/srv skein login {registry} --username user --password-stdin"),
-    );
+    sh(world, 0, &format!("echo secret | HOME=/srv skein login {registry} --username user --password-stdin"));
     assert!(!sh(world, 0, "cat /srv/.docker/config.json").contains("\"auth\""));
     assert!(sh(world, 0, "HOME=/srv docker-credential-pass list").contains(&registry));
 

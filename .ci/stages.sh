@@ -144,12 +144,12 @@ add_inputs make-targets gate
 
 # Standing evidence, which lasts until its own inputs change.
 
-stage client 15 "test-programs setup-programs" client "The client-only build: run on Linux, type-checked for macOS" '
+stage client 15 "test-programs setup-programs" client "The client-only build, on Linux" '
     scripts/setup.sh test check
-    scripts/client.sh macos
     scripts/client.sh linux
     SKEIN_CLIENT_BIN=$PWD/target/client/debug/skein \
         make test ARGS="--ignore-default-filter -E \"test(/^(security::remote_builds|operations::cluster_file)::/)\""'
+stage client-macos 6 "" client "The client-only build is type-checked for macOS" 'scripts/setup.sh check && scripts/client.sh macos'
 
 upgrade_stage 1b41fc6 5 "formats upgrade-tests" "the first release"
 upgrade_stage ab0409d 5 "formats upgrade-tests" "cluster version 4"

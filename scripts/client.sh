@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the client-only build of skein (docs/run/laptop.md). `.ci/run long client` runs both steps.
+# Checks the client-only build of skein (docs/run/laptop.md). The stages `client` and `client-macos` run its steps.
 #
 #   scripts/client.sh linux    lints and builds it, and prints its path
 #   scripts/client.sh macos    type-checks it for macOS, without linking; needs micromamba

@@ -130,8 +130,8 @@ stage cgroup2 20 "binaries test-programs setup-uml" "shipped kernel-tests cluste
     make test-cgroup2 ROOT_TESTS="binary(kernel) | binary(hosts)" ARGS="--run-ignored all"
     make test-cgroup2 ARGS="$(sed /^#/d testbed/uml/cluster-tests.txt | xargs)"'
 
-vm_stage vm-upgrade-previous 10 build-7deed22 "shipped vm-upgrade" \
-    "An upgrade from 0.4.0 during a key rotation, and that release's CLI and examples" upgrade-previous
+vm_stage vm-upgrade-previous 14 build-7deed22 "shipped vm-upgrade" \
+    "An upgrade from 0.4.0 during a key rotation, with a backup, and that release's CLI and examples" upgrade-previous
 vm_stage vm-lifecycle 15 "" "shipped vm-encryption" "Debian 12: the README's example, the unit, shutdown, power loss, encryption and removal" \
     "example unit shutdown plug encrypt removal"
 replicated_stage vm-volumes 25 build-7deed22 shipped "Replicated volumes on Debian 13's kernel: upgrade, faults, flushes, damage and backups" \
@@ -198,7 +198,7 @@ guided_stage fuzz-guided-node node-parsers "CDI files, cluster files and image a
 vm_stage vm-upgrade 10 build-1b41fc6 "formats vm-upgrade" "skein upgrade and its rollback, under systemd" upgrade
 vm_stage vm-upgrade-data 10 build-ab0409d "formats vm-upgrade" "An upgrade under load, and a power loss" upgrade-data
 vm_stage vm-upgrade-features 15 build-469c8bf "formats vm-upgrade" "New features on an upgraded cluster's data" upgrade-features
-vm_stage vm-upgrade-rotation 10 build-d64dd23 "formats vm-upgrade" "An upgrade from 0.3.0 during a key rotation" upgrade-rotation
+vm_stage vm-upgrade-rotation 14 build-d64dd23 "formats vm-upgrade" "An upgrade from 0.3.0 during a key rotation" upgrade-rotation
 stage rpm 2 binaries "packaging rpm-tests" "Installation, upgrade and removal of the .rpm, in a scratch root" \
     'make package ARCH= && scripts/setup.sh demo && scripts/rpm-test.sh'
 stage vagrant 12 binaries "vagrant packaging" "Vagrant with libvirt: three machines form a cluster, and one loses power" 'make box && testbed/vm/vagrant.sh'

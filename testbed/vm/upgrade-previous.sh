@@ -1,5 +1,5 @@
-# The checks of checks.sh that upgrade a cluster of 0.3.0 or 0.4.0 with a stack, a Gateway, a replicated volume and an unfinished key
-# rotation, and then use that release's CLI and examples on it. They build on upgrade.sh and upgrade-features.sh.
+# The checks of checks.sh that upgrade a cluster of 0.3.0 or 0.4.0 with a stack, a Gateway, a replicated volume, a backup and an
+# unfinished key rotation, and then use that release's CLI and examples on it. They build on upgrade.sh and upgrade-features.sh.
 # shellcheck shell=bash disable=SC2154,SC2016,SC2317
 
 check_upgrade-rotation() { upgrade_during_rotation d64dd23 0.3.0; }
@@ -8,7 +8,7 @@ check_upgrade-previous() { upgrade_during_rotation 7deed22 0.4.0; }
 # upgrade_during_rotation COMMIT VERSION
 upgrade_during_rotation() {
     local release_commit=$1 release_version=$2
-    local before running
+    local before running backup
 
     unpack_release "$release_commit"
     cluster install_release
@@ -16,6 +16,7 @@ upgrade_during_rotation() {
     deploy_stack
     create_gateway
     create_ledger
+    create_backup
     within 60 "the rotation reaches its overlap" quietly 1 "skein cluster rotate --timeout ${PATIENCE}m"
     within 60 "everything answers" previous_inventory >/dev/null
     before=$(previous_inventory)
@@ -38,6 +39,7 @@ upgrade_during_rotation() {
     cut_all_power
     is_intact "a power loss" previous_inventory "$before"
 
+    restore_backup
     with_old_cli run_old_examples
 }
 
@@ -95,6 +97,29 @@ create_ledger() {
     within 60 "the volume is created" quietly 1 'skein volume inspect ledger || skein volume create --driver replicated --opt size=64M ledger'
     within 90 "the container runs" quietly 1 'skein start ledger || skein run -d --name ledger --reschedule --restart always -v ledger:/data built:1 sleep 1000000'
     within 60 "its data is written" quietly 1 "skein exec ledger sh -c 'head -c 1000000 /dev/urandom | busybox dd of=/data/file conv=fsync'"
+}
+
+# Sets `backup` to its ID.
+create_backup() {
+    local n
+    for n in 1 2 3; do on $n 'install /dev/stdin /usr/local/bin/restic' <"$(command -v restic)"; done
+
+    quietly 1 'echo password | skein backup configure --repository /srv/backups --node host1 --password-file - --every off'
+    within 120 "a backup is complete" quietly 1 skein backup create
+    backup=$(grep -o '[0-9]\+-[0-9]\+-[0-9a-f]\+' "$work/said" | sed -n 1p)
+}
+
+# The backup is from before the upgrade and the rotation. It has a stack's local volume, and a replicated one.
+restore_backup() {
+    local contents='set -eo pipefail; skein exec ledger cat /data/file | cksum; skein exec deployment/office-notes -- cat /notes/index.html'
+    local saved
+
+    saved=$(on 1 "$contents" </dev/null)
+    quietly 1 "skein exec ledger sh -c 'echo later >/data/file' && skein exec deployment/office-notes -- sh -c 'echo later >/notes/index.html'"
+
+    quietly 1 "skein backup check --all"
+    quietly 1 "skein stop ledger && skein volume restore --yes --backup $backup office_notes ledger && skein start ledger"
+    says "$check: the volumes from the release's backup" "$saved" 1 "$contents"
 }
 
 previous_inventory() {

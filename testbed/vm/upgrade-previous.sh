@@ -118,7 +118,8 @@ restore_backup() {
     quietly 1 "skein exec ledger sh -c 'echo later >/data/file' && skein exec deployment/office-notes -- sh -c 'echo later >/notes/index.html'"
 
     quietly 1 "skein backup check --all"
-    quietly 1 "skein stop ledger && skein volume restore --yes --backup $backup office_notes ledger && skein start ledger"
+    quietly 1 "skein volume restore --yes --backup $backup office_notes"
+    quietly 1 "skein stop ledger && skein volume restore --yes --backup $backup ledger && skein start ledger"
     says "$check: the volumes from the release's backup" "$saved" 1 "$contents"
 }
 

@@ -102,6 +102,30 @@ fn impossible_move_is_refused_with_a_reason() {
 }
 
 #[test]
+fn restore_of_two_nodes_volumes_is_refused_as_a_restore() {
+    let mut fixture = fixture();
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}, "storageClassName": "local-path"});
+    fixture.create("PersistentVolumeClaim", json!({"metadata": {"name": "other"}, "spec": spec}));
+
+    let mut other = deployment("other", 1);
+    other["spec"]["template"]["spec"]["volumes"] = volumes(&["other"]);
+    other["spec"]["template"]["spec"]["nodeName"] = json!("b");
+    fixture.create("Deployment", other);
+    fixture.converge();
+
+    let claims = vec!["data".into(), "other".into()];
+    let request = MoveRequest { namespace: "default".into(), claims, ..Default::default() };
+    let record = VolumeMove { origin: Some(json!(1)), ..Default::default() };
+    let error =
+        moves::plan(&fixture.view(), (fixture.now(), Default::default()), &request, record).unwrap_err();
+
+    assert!(
+        error.contains("volume other is not on node a") && error.contains("restore it separately"),
+        "{error}"
+    );
+}
+
+#[test]
 fn restore_can_replace_a_volume_in_place() {
     let fixture = fixture();
     let record = plan(&fixture, None, Some(json!(1))).unwrap();

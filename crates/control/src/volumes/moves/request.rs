@@ -172,6 +172,10 @@ fn check_movable(claim: &Object, volume: &Object, record: &VolumeMove) -> Result
         format!("volume {name} is ephemeral: it is deleted with its pod")
     } else if directory::is_moving(volume) {
         format!("volume {name} is being moved already: wait, or run 'skein volume move --cancel {name}'")
+    } else if node != Some(from) && record.origin.is_some() {
+        format!(
+            "volume {name} is not on node {from}, and a restore covers one node: restore it separately, with the same --backup"
+        )
     } else if node != Some(from) {
         format!("volume {name} is not on node {from}: move it separately")
     } else {

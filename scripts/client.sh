@@ -34,7 +34,10 @@ check_for_macos() {
     local target=aarch64-apple-darwin version sources ring
     version=$(rustc --version | cut -d' ' -f2)
     sources=$CARGO_TARGET_DIR/rust-src-$version
-    [ -d "$sources" ] || micromamba create --quiet --yes --prefix "$sources" --channel conda-forge "rust-src=$version"
+    if [ ! -d "$sources" ] && ! micromamba create --quiet --yes --prefix "$sources" --channel conda-forge "rust-src=$version"; then
+        echo "client: micromamba could not install rust-src $version: conda-forge may not have that version yet" >&2
+        exit 1
+    fi
 
     # ring's C code needs Apple's SDK. An override of its `links` key skips its build script.
     ring=$(cargo pkgid ring)

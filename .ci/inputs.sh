@@ -26,7 +26,6 @@ inputs uml testbed/uml
 inputs vm testbed/vm/{assertions,checks,image,machines}.sh
 inputs vm-upgrade 'testbed/vm/upgrade*'
 inputs vm-hosts testbed/vm/{cgroup2,docker,host,kubelet,minimal,minimal-check,systems,volumes,workstation}.sh testbed/uml/cluster-tests.txt
-inputs vm-replicated testbed/vm/replicated testbed/vm/{image,minimal}.sh
 inputs vm-encryption testbed/vm/encryption.sh
 inputs vm-nfs testbed/vm/nfs.sh
 inputs vm-selinux testbed/vm/selinux.sh
@@ -34,6 +33,42 @@ inputs vagrant Vagrantfile testbed/vm/{box,image,vagrant}.sh
 inputs rpm-tests scripts/rpm-test.sh scripts/rpm.sh
 inputs rustdoc-script scripts/rustdoc.sh
 inputs upgrade-tests 'testbed/tests/cluster/upgrade*'
+
+# section NAME FILE...: a section of `make vm-replicated`, with the other sections that it imports. A change to it leaves the rest valid.
+without_sections=()
+section() {
+    local names=("${@:2}")
+    local paths=("${names[@]/#/testbed/vm/replicated/}")
+
+    inputs "section-$1" "${paths[@]}"
+    without_sections+=("${paths[@]/#/:!}")
+}
+
+section backups backups.py
+section broker broker.py broker_image.py broker-project stack.py commands.py
+section commands commands.py
+section damage health.py commands.py
+section disks disks.py health.py commands.py
+section faults faults.py
+section fleet fleet.py fleet_packages.py installation.py upgrade.py
+section flushes flushes.py
+section large scale.py
+section lasting health.py commands.py
+section lifecycle lifecycle.py
+section maintenance maintenance.py
+section many scale.py
+section reboots reboots.py installation.py
+section restores restores.py lifecycle.py
+section shared sharing.py
+section slow-link sharing.py
+section speed speed.py
+section stack stack.py shop commands.py
+section systemd systemd.py
+section updates updates.py commands.py
+section upgrade upgrade.py
+section verify verification.py health.py commands.py
+section waiting waiting.py notes commands.py
+inputs vm-replicated testbed/vm/replicated testbed/vm/{image,minimal}.sh "${without_sections[@]}"
 
 # The parts of the product that the standing stages depend on.
 inputs store raft-store

@@ -43,8 +43,13 @@ upgrade_stage() { test_stage "upgrade-$1" "$2" "build-$1" "$3" "Upgrade from $4"
 # vm_stage NAME MINUTES NEEDS INPUTS PURPOSE CHECKS
 vm_stage() { stage "$1" "$2" "binaries${3:+ $3}" "vm $4" "$5" "make vm ARGS=\"$6\""; }
 
-# replicated_stage NAME MINUTES NEEDS INPUTS PURPOSE ARGUMENTS
-replicated_stage() { stage "$1" "$2" "binaries${3:+ $3}" "vm-replicated $4" "$5" "make vm-replicated ARGS=\"$6\""; }
+# replicated_stage NAME MINUTES NEEDS INPUTS PURPOSE ARGUMENTS: the sections come before the options.
+replicated_stage() {
+    local sections
+    read -ra sections <<<"${6%% --*}"
+
+    stage "$1" "$2" "binaries${3:+ $3}" "vm-replicated ${sections[*]/#/section-} $4" "$5" "make vm-replicated ARGS=\"$6\""
+}
 
 # guided_stage NAME INPUTS SUBJECT TARGET...: ten minutes for each target, two at a time.
 guided_stage() {
@@ -218,7 +223,7 @@ for part in 1 2; do
     replicated_stage "vm-replicated-13-$part" 18 "" replication "The same on Debian 13's kernel: part $part of 50 faults" \
         "faults --faults $((25 * part)) --first-fault $((25 * part - 24)) --seed \$seed --system minimal-13"
 done
-stage vm-replicated-kernels 15 binaries "vm-replicated replication" "Replicated volumes: no flush hangs on three kernels" \
+stage vm-replicated-kernels 15 binaries "vm-replicated section-flushes replication" "Replicated volumes: no flush hangs on three kernels" \
     'for system in minimal minimal-13 minimal-unstable; do make vm-replicated ARGS="flushes --system $system"; done'
 replicated_stage vm-replicated-health 15 "" replication "Replicated volumes: damage, lasting faults, sharing and a slow link" \
     "damage lasting shared slow-link --system minimal-13"
@@ -239,9 +244,9 @@ replicated_stage vm-replicated-broker 25 "" "replication stacks" "RabbitMQ with 
     "broker --system minimal-13"
 replicated_stage vm-replicated-systemd 10 "" "replication packaging" "Replicated volumes: upgrade and shutdown" systemd
 replicated_stage vm-replicated-rest 20 "" replication "Replicated volumes: scale, speed and lifecycle" "many large speed lifecycle"
-stage vm-reboots 20 binaries "vm-replicated reboots" "Debian 13: installation over SSH, then reboots in turn under a web service and PostgreSQL" \
+stage vm-reboots 20 binaries "vm-replicated section-reboots reboots" "Debian 13: installation over SSH, then reboots in turn under a web service and PostgreSQL" \
     'make package ARCH= && make vm-replicated ARGS="reboots --system debian-13"'
-stage vm-fleet 22 "binaries build-7deed22" "vm-replicated fleet" \
+stage vm-fleet 22 "binaries build-7deed22" "vm-replicated section-fleet fleet" \
     "From a laptop: install 0.4.0, upgrade, replace a dead machine and retire another, under a writer" \
     'make package ARCH= && make vm-replicated ARGS=fleet'
 

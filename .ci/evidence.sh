@@ -95,6 +95,7 @@ judge() {
     elif [ "${entry[result]}" != passed ]; then
         state=failed
         reason="it ${entry[result]/timeout/timed out} at ${entry[commit]}, with the seed ${entry[seed]}"
+        if [ "${entry[notes]}" != - ]; then reason+="; ${entry[notes]}"; fi
     elif [[ " $valid_versions " != *" ${entry[version]} "* ]]; then
         reason="it last passed for ${entry[version]}"
     else

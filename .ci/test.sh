@@ -263,6 +263,23 @@ test_failure_of_the_harness_is_repeated_with_its_reason() {
     status_is "^a +holds .*after a failure of the harness: the mirror was down$"
 }
 
+test_known_failure_is_recorded_with_its_cause_also_for_a_prerequisite() {
+    repository <<<'prerequisite build 1 "" false; fake a "" build; fake b false; fake c; group both a b'
+    exits_with 2 .ci/run long both --known-failure "no compiler"
+    exits_with 2 .ci/run long a --known-failure " "
+    exits_with 1 .ci/run long a
+    nothing_is_recorded
+
+    exits_with 1 .ci/run long a --known-failure "no compiler"
+    exits_with 1 .ci/run long b --known-failure "too slow"
+    exits_with 0 .ci/run long c --known-failure "too slow"
+
+    ran "b c"
+    status_is "^a +failed .*; cause: no compiler$"
+    status_is "^b +failed .*; cause: too slow$"
+    status_is "^c +holds .* s$"
+}
+
 test_evidence_has_one_line_for_each_stage_in_the_tables_order() {
     repository <<<'fake a; fake b'
     exits_with 0 .ci/run long b

@@ -192,12 +192,32 @@ pub fn has_requested_key(spec: CertificateSpec<'_>, secret: &Object) -> bool {
         || Credential::from_secret(secret).is_ok_and(|credential| credential.algorithm == key_algorithm(spec))
 }
 
-fn key_to_keep(spec: CertificateSpec<'_>, old: Option<&Object>) -> Option<Credential> {
+fn keeps_key(spec: CertificateSpec<'_>) -> bool {
     let policy = spec.private_key().rotation_policy();
-    let keeps_key = policy == "Never" || policy.is_empty() && spec.is_ca();
+    policy == "Never" || policy.is_empty() && spec.is_ca()
+}
 
+fn key_to_keep(spec: CertificateSpec<'_>, old: Option<&Object>) -> Option<Credential> {
     let old = old?;
-    if keeps_key && has_requested_key(spec, old) { Credential::from_secret(old).ok() } else { None }
+    if keeps_key(spec) && has_requested_key(spec, old) { Credential::from_secret(old).ok() } else { None }
+}
+
+/// A CA's key may have no other copy, and its clients trust no other key.
+fn check_key_may_be_replaced(spec: CertificateSpec<'_>, old: &Object) -> Result<(), Failure> {
+    let key = secret_value(old, "tls.key").unwrap_or_default();
+    let has_key = String::from_utf8_lossy(&key).contains("PRIVATE KEY");
+    if !(has_key && spec.is_ca() && keeps_key(spec)) {
+        return Ok(());
+    }
+
+    let obstacle = match Credential::from_secret(old) {
+        Ok(_) => "it does not match privateKey.algorithm and size. Remove those".into(),
+        Err(error) => format!("{error}. Correct the Secret"),
+    };
+    Err(format!(
+        "cannot keep the CA's key: {obstacle}, or set privateKey.rotationPolicy to Always to replace the key"
+    )
+    .into())
 }
 
 /// A request to an ACME server, with its private key.
@@ -246,6 +266,10 @@ pub fn issue(
     let (certificate, key_pem) = match key_to_keep(spec, old) {
         Some(old) => (sign(&params, &old, authority)?, old.key_pem),
         None => {
+            if let Some(old) = old {
+                check_key_may_be_replaced(spec, old)?;
+            }
+
             let key = KeyPair::generate_for(key_algorithm(spec))?;
             (sign(&params, &key, authority)?, key.serialize_pem().into())
         }

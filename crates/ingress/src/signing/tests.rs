@@ -63,6 +63,32 @@ fn only_a_ca_keeps_its_key_by_default() {
 }
 
 #[test]
+fn key_of_a_ca_that_cannot_be_kept_is_replaced_only_on_request() {
+    let ca_with_key = |key: Value| json!({"commonName": "a", "isCA": true, "privateKey": key});
+    let reissue = |key: Value, old: &Object| {
+        let spec = ca_with_key(key);
+        issue(CertificateSpec::new(&spec), None, Some(old), NOW + 60).map_err(|error| error.to_string())
+    };
+
+    let old = issue_secret(&ca_with_key(json!({"algorithm": "Ed25519"})), None, None, NOW);
+    let only_key = Object(json!({"data": {"tls.key": old.0["data"]["tls.key"]}}));
+    let placeholder = Object(json!({"data": {"tls.crt": "", "tls.key": ""}}));
+
+    for policy in ["", "Never"] {
+        let error = reissue(json!({"algorithm": "ECDSA", "rotationPolicy": policy}), &old).unwrap_err();
+        assert!(error.contains("does not match privateKey.algorithm"), "{error}");
+
+        let error = reissue(json!({"rotationPolicy": policy}), &only_key).unwrap_err();
+        assert!(error.contains("Correct the Secret"), "{error}");
+
+        assert!(reissue(json!({"rotationPolicy": policy}), &placeholder).is_ok());
+    }
+
+    let replaced = reissue(json!({"algorithm": "ECDSA", "rotationPolicy": "Always"}), &old).unwrap();
+    assert_ne!(replaced["tls.key"], old.0["data"]["tls.key"]);
+}
+
+#[test]
 fn signing_request_keeps_a_key_only_on_request_and_with_the_right_algorithm() {
     let old = issue_secret(&json!({"commonName": "a"}), None, None, NOW);
 

@@ -9,6 +9,7 @@ use api::typed::{Deployment, PodDisruptionBudget, ReplicaSet, Workload};
 use crate::availability::{Guard, Probation};
 use crate::cache::Cached;
 use crate::deployment::{self, Bounds};
+use crate::fencing;
 use crate::key::ObjectKey;
 use crate::replica_set;
 use crate::step::Context;
@@ -131,6 +132,10 @@ pub fn spec_obstacle<'a>(cx: &Context<'a>, deployment: &'a Cached, set: &Cached)
             || volume.host_path().exists()
     };
     let has_host_port = || pod.ports().any(|port| port.host_port() > 0);
+    // The pods of one set all have the same rules.
+    let is_fenced = || {
+        cx.cache.pods_of(set.uid()).next().is_some_and(|(_, pod, _)| fencing::is_exclusive(cx, pod.object()))
+    };
 
     Some(if setting.is_some_and(|setting| setting != "true") {
         Reason::OptedOut(REBALANCE)
@@ -140,6 +145,8 @@ pub fn spec_obstacle<'a>(cx: &Context<'a>, deployment: &'a Cached, set: &Cached)
         Reason::Fenced
     } else if pod.volumes().any(is_local) {
         Reason::LocalData
+    } else if is_fenced() {
+        Reason::Fenced
     } else if setting.is_none() && pod.volumes().any(|volume| volume.empty_dir().exists()) {
         Reason::EmptyDir
     } else if pod.host_network() || has_host_port() {

@@ -130,7 +130,12 @@ fn immovable_deployments_are_skipped_with_a_reason() {
     let mut scratch = Object(deployment_with_pod_field("scratch", "volumes", empty_dir.clone()));
     scratch.set_annotation("skein.dev/rebalance", "true");
 
+    let nfs = volumes(json!({"name": "v", "nfs": {"server": "192.0.2.1", "path": "/data"}}));
+    let mut fenced = Object(deployment_with_pod_field("fenced", "volumes", nfs));
+    fenced.set_annotation(api::FENCING, "true");
+
     let mut fixture = after_failure([
+        fenced.0,
         deployment("single", 1),
         deployment("budget", 4),
         deployment_with(
@@ -157,6 +162,7 @@ fn immovable_deployments_are_skipped_with_a_reason() {
     let reasons: BTreeMap<_, _> =
         plan(&fixture).skipped.into_iter().map(|skipped| (skipped.deployment, skipped.reason)).collect();
     for (name, reason) in [
+        ("fenced", "are fenced"),
         ("single", "single replica"),
         ("budget", "PodDisruptionBudget none"),
         ("opted-out", "opted out"),

@@ -10,7 +10,7 @@ use crate::replication;
 use crate::schema::{Field, Schema, Shape};
 use crate::signing_requests::asks_for_change;
 use crate::typed::{CSIDriver, CertificateSigningRequest, Pod, StorageClass};
-use crate::volume_directory::is_external_provisioner;
+use crate::volume_directory::{PATH_PARAMETERS, PROVISIONERS, is_external_provisioner};
 
 const NO_CSI: &str = "in this release, nothing mounts csi volumes";
 
@@ -92,7 +92,27 @@ fn class_warnings(class: &Value) -> Vec<String> {
         ["allowedTopologies", "mountOptions"].into_iter().filter(|field| !class[field][0].is_null());
     set_fields
         .map(|field| format!("{field} has no effect: it applies only to external provisioners"))
+        .chain(local_parameter_warnings(class))
         .collect()
+}
+
+fn local_parameter_warnings(class: &Value) -> Vec<String> {
+    if !class["provisioner"].as_str().is_some_and(|name| PROVISIONERS.contains(&name)) {
+        return Vec::new();
+    }
+
+    let warning = |(name, value): (&String, &Value)| {
+        if !PATH_PARAMETERS.contains(&name.as_str()) {
+            return Some(format!(
+                "parameters[{name:?}] has no effect: local volumes have only the parameter path"
+            ));
+        }
+
+        let is_relative = value.as_str().is_some_and(|path| !path.starts_with('/'));
+        is_relative.then(|| format!("parameters[{name:?}] has no effect: give an absolute path"))
+    };
+
+    class["parameters"].as_object().into_iter().flatten().filter_map(warning).collect()
 }
 
 /// The warning for a write whose change was dropped: to a signing request, or to a pod's ephemeral containers.
@@ -185,6 +205,19 @@ mod tests {
     }
 
     #[test]
+    fn ignored_parameters_of_a_local_class_cause_a_warning() {
+        let count = |provisioner: &str, parameters: Value| {
+            let class = json!({"provisioner": provisioner, "parameters": parameters});
+            warnings(StorageClass::KIND.type_name, &class).len()
+        };
+
+        assert_eq!(count("skein.dev/local-path", json!({"path": "/mnt/ssd"})), 0);
+        assert_eq!(count("rancher.io/local-path", json!({"nodePath": "/mnt/ssd"})), 0);
+        assert_eq!(count("rancher.io/local-path", json!({"nodePath": "ssd", "pathPattern": "a"})), 2);
+        assert_eq!(count("a.test/nas", json!({"pathPattern": "a"})), 0);
+    }
+
+    #[test]
     fn only_ignored_fields_that_are_set_cause_a_warning() {
         let container = json!({"name": "a", "volumeDevices": [{"name": "v"}]});
         let spec = json!({"containers": [{"name": "b", "stdin": false}, container], "resourceClaims": [{"name": "r"}], "preemptionPolicy": "Never", "hostUsers": false});
@@ -247,6 +280,15 @@ mod tests {
 
         assert_eq!(count(replication::PROVISIONER), 0);
         assert_eq!(count("example.org/disk"), 1);
+    }
+
+    #[test]
+    fn sctp_port_of_a_service_causes_a_warning() {
+        let ports = json!([{"port": 1}, {"port": 2, "protocol": "SCTP"}, {"port": 3, "protocol": "UDP"}]);
+        let messages = warnings("core.v1.Service", &json!({"spec": {"ports": ports}}));
+
+        let paths: Vec<_> = messages.iter().filter_map(|text| text.split(' ').next()).collect();
+        assert_eq!(paths, ["spec.ports[1].protocol"]);
     }
 
     #[test]

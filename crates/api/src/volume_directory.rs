@@ -5,6 +5,8 @@ use crate::typed::{Operator, PersistentVolume};
 
 /// skein's provisioner, and that of k3s, which manifests written for k3s name.
 pub const PROVISIONERS: [&str; 2] = ["skein.dev/local-path", "rancher.io/local-path"];
+/// The parameters of a class that name the parent directory of its volumes. The second is that of k3s.
+pub const PATH_PARAMETERS: [&str; 2] = ["path", "nodePath"];
 pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
 

@@ -129,7 +129,7 @@ pub fn sharing_conflict(service: &Object, other: &Object, pool: Option<&Object>)
         .then(|| "to share it, both need externalTrafficPolicy: Cluster, or the same selector".into())
 }
 
-/// Warnings about the annotations of MetalLB and kube-vip that have no effect on a Service, or only in part.
+/// Warnings about the annotations of other load balancers that have no effect on a Service, or only in part.
 pub fn warnings(service: &Object) -> Vec<String> {
     let spec = Service::of(service).spec();
     let request = Request::of(service);
@@ -169,7 +169,20 @@ pub fn warnings(service: &Object) -> Vec<String> {
         }
     };
 
-    service.meta().annotations().iter().filter(|(name, _)| is_foreign(name)).filter_map(warning).collect()
+    let foreign = service.meta().annotations().iter().filter(|(name, _)| is_foreign(name));
+    foreign.filter_map(warning).chain(source_ranges_warning(service)).collect()
+}
+
+/// Kubernetes reads this annotation if the field is empty.
+fn source_ranges_warning(service: &Object) -> Option<String> {
+    const NAME: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+
+    let is_annotated = annotations(service, &[NAME]).next().is_some();
+    let is_open = Service::of(service).spec().load_balancer_source_ranges().is_empty();
+
+    (is_annotated && is_open).then(|| {
+        format!("{NAME} has no effect, so every client is allowed: set spec.loadBalancerSourceRanges")
+    })
 }
 
 /// Explains how to apply annotations that request an address other than the Service's current one.
@@ -206,6 +219,10 @@ mod tests {
             ),
             (json!({POOL_ANNOTATIONS[0]: "a", POOL_ANNOTATIONS[1]: "b"}), "takes precedence"),
             (json!({"metallb.io/ip-allocated-from-pool": "a"}), "ignores it"),
+            (
+                json!({"service.beta.kubernetes.io/load-balancer-source-ranges": "192.0.2.0/24"}),
+                "set spec.loadBalancerSourceRanges",
+            ),
         ] {
             let messages = warnings(&service(annotations));
             assert_eq!(messages.len(), usize::from(!expected.is_empty()), "{messages:?}");

@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use crate::typed::{
-    Container, ImageVolumeSource, LimitRangeItem, MountPropagation, PodSpec, PullPolicy,
-    ResourceRequirements, VolumeMount,
+    Container, ImageVolumeSource, LimitRangeItem, MountPropagation, PodSpec, Protocol, PullPolicy,
+    ResourceRequirements, ServicePort, VolumeMount,
 };
 use crate::{limit_range, pod_spec, resize, runtime_class};
 
@@ -20,6 +20,7 @@ pub fn of_type(type_name: &str, value: &Value) -> Vec<String> {
             [sysctls_of_the_node(PodSpec::new(value)), ineffective_pod_fields(PodSpec::new(value))].concat()
         }
         "core.v1.ResourceRequirements" => fractions_of_bytes(ResourceRequirements::new(value)),
+        "core.v1.ServicePort" => Vec::from_iter(unrouted_protocol(ServicePort::new(value))),
         "core.v1.ServiceSpec" => Vec::from_iter(other_addresses(value)),
         "core.v1.VolumeMount" => Vec::from_iter(shared_devices(VolumeMount::new(value))),
         _ => Vec::new(),
@@ -130,6 +131,11 @@ fn incomplete_image_volume(source: ImageVolumeSource<'_>) -> Option<String> {
         }
         _ => None,
     }
+}
+
+fn unrouted_protocol(port: ServicePort<'_>) -> Option<String> {
+    (port.protocol() == Protocol::SCTP)
+        .then(|| "protocol SCTP is not forwarded by a Service: connect to the pods' addresses".into())
 }
 
 fn other_addresses(spec: &Value) -> Option<String> {

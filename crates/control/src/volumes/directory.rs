@@ -3,6 +3,7 @@
 
 use api::Object;
 use api::typed::{StorageClass, Volume};
+use api::volume_directory::PATH_PARAMETERS;
 pub(super) use api::volume_directory::{HOSTNAME, PROVISIONED_BY, PROVISIONERS};
 pub use api::volume_directory::{provisioned_path, volume_node};
 use serde_json::Value;
@@ -36,9 +37,9 @@ pub fn is_private(class: StorageClass<'_>) -> bool {
     class.metadata().annotations().get(PRIVATE_ANNOTATION) != Some("false")
 }
 
-/// The parent directory of a class's new volumes, if it overrides the node's. k3s calls the parameter `nodePath`.
+/// The parent directory of a class's new volumes, if it overrides the node's.
 pub fn of_class(class: StorageClass<'_>) -> Option<String> {
-    let mut paths = ["path", "nodePath"].into_iter().filter_map(|key| class.parameters().get(key));
+    let mut paths = PATH_PARAMETERS.into_iter().filter_map(|key| class.parameters().get(key));
     let path = paths.find(|path| path.starts_with('/'))?.trim_end_matches('/');
 
     Some(if is_private(class) { format!("{path}/{PRIVATE_DIRECTORY}") } else { path.into() })

@@ -19,6 +19,18 @@ pub(super) struct Ports {
     pub on_all_nodes: Vec<Value>,
 }
 
+fn take_published(keys: &mut Keys) -> Result<Option<u16>, String> {
+    let Some(text) = keys.take_text("published").filter(|text| text != "0") else { return Ok(None) };
+    let range = crate::ports::range(&text).ok_or(format!("invalid published port {text:?}"))?;
+
+    let first = *range.start();
+    if first != *range.end() {
+        keys.warn_unsupported("published", &format!("of the range {text}, only port {first} is used"));
+    }
+
+    Ok(Some(first))
+}
+
 pub(super) fn translate(draft: &mut Draft<'_>) -> Result<Ports, String> {
     // Every port is open within a network.
     draft.keys.take("expose");
@@ -37,13 +49,7 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<Ports, String> {
     for mut keys in draft.keys.take_items("ports") {
         let target: u16 = keys.take_parsed("target")?.ok_or("a port has no target")?;
         let protocol = keys.take_text("protocol").unwrap_or_else(|| "tcp".into());
-        let published = keys.take_text("published").filter(|text| text != "0").map(|text| {
-            crate::ports::range(&text)
-                .map(|range| *range.start())
-                .ok_or(format!("invalid published port {text:?}"))
-        });
-
-        let published = published.transpose()?;
+        let published = take_published(&mut keys)?;
         let address =
             keys.take_text("host_ip").filter(|address| !["0.0.0.0", "::"].contains(&address.as_str()));
 

@@ -236,6 +236,14 @@ fn ports_are_published_on_all_nodes_unless_they_name_one() {
 }
 
 #[test]
+fn range_of_published_ports_for_one_target_causes_a_warning() {
+    let stack = stack(json!({"ports": [{"target": 80, "published": "8000-8010"}]}));
+
+    assert_eq!(stack.services[0].published.as_ref().unwrap().0["spec"]["ports"][0]["nodePort"], 8000);
+    assert!(stack.warnings.concat().contains("only port 8000 is used"), "{:?}", stack.warnings);
+}
+
+#[test]
 fn secrets_and_configs_are_single_files() {
     let secrets = json!([{"source": "token", "mode": "0400"}, {"source": "key", "target": "/etc/key"}]);
     let stack = stack(json!({"secrets": secrets, "configs": [{"source": "motd"}]}));

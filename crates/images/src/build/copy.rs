@@ -53,7 +53,7 @@ impl Build<'_> {
         let is_directory = to == "."
             || to.ends_with('/')
             || to.ends_with("/.")
-            || expanded_flag(step, scope, "parents")?.is_some();
+            || expanded_flag(step, scope, "parents")?.is_some_and(|value| value != "false");
         let to = draft.absolute_path(to);
         let chown = expanded_flag(step, scope, "chown")?;
         let chmod = expanded_flag(step, scope, "chmod")?;
@@ -161,6 +161,11 @@ impl Build<'_> {
                     &scratch.0.join(&scratch_name),
                 )?;
                 items.push(item(name.as_ref(), node_in(scratch, &scratch_name)?, unpacks == Some(true))?);
+            } else if expanded_flag(step, scope, "checksum")?.is_some() {
+                return Err(format!(
+                    "--checksum verifies only URLs and Git repositories: remove it for {source:?}"
+                )
+                .into());
             } else {
                 // With `--parents`, the preserved part of the path starts after `/./`.
                 let skipped_components = source

@@ -148,6 +148,9 @@ pub fn steps_get_seeded_caches_ssh_agents_and_the_host_network(world: &World) {
     project.build("-t steps --allow network.host", on_host, 0, &project.run("readlink /proc/self/ns/net"));
     project.build("", on_host, 1, "--allow network.host");
 
+    project.build("-o copied", "FROM scratch\nCOPY --parents=false Dockerfile /file", 0, "");
+    project.run("test -f copied/file");
+
     project.build("--check", "FROM small:1\nRUN exit 1", 0, "no problems");
     project.build("--check", "FROM small:1\nCMD a", 1, "Dockerfile:2: JSONArgsRecommended");
     project.run("skein rmi -f steps");
@@ -187,6 +190,7 @@ pub fn git_repository_is_added_with_only_the_builds_credentials(world: &World) {
 
     for (source, expected) in [
         (format!("--checksum={} {url}", commit.trim()), "checksum mismatch"),
+        ("--checksum=sha256:00 Dockerfile".into(), "verifies only URLs"),
         (format!("{url}#:outside"), "has no directory outside"),
         ("file:///srv/repositories/a.git".into(), "unsupported URL"),
         ("ssh://127.0.0.1:8097/a.git".into(), "--ssh default"),

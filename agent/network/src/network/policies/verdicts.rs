@@ -106,11 +106,12 @@ impl<'a> Verdicts<'a> {
             },
             Peer::Pod(other) => {
                 let node = typed::Pod::of(other).spec().node_name();
+                let is_own_node = node == typed::Pod::of(subject).spec().node_name();
                 let pod = super::pod(other);
 
                 let addresses = match pod {
-                    // A pod's own node is always allowed.
-                    None if node == typed::Pod::of(subject).spec().node_name() => Vec::new(),
+                    // A pod's own node may always connect to it.
+                    None if direction == Direction::Ingress && is_own_node => Vec::new(),
                     None if direction == Direction::Ingress => self.node_addresses(subject, Some(node)),
                     _ => Vec::from_iter(primary_address(other)),
                 };
@@ -212,6 +213,19 @@ mod tests {
                 "{rule}"
             );
         }
+    }
+
+    #[test]
+    fn own_node_is_exempt_only_from_ingress_policies() {
+        let mut on_host = pod("tools", "monitor", "192.0.2.1");
+        on_host.set(&["spec", "hostNetwork"], json!(true));
+
+        let spec = json!({"podSelector": {}, "policyTypes": ["Ingress", "Egress"]});
+        let blocks_host =
+            |direction| blocks(spec.clone(), direction, Peer::Pod(&on_host), Protocol::TCP, 8080);
+
+        assert!(!blocks_host(Direction::Ingress));
+        assert!(blocks_host(Direction::Egress));
     }
 
     #[test]

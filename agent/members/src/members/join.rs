@@ -296,7 +296,7 @@ pub enum RemoveError {
     Unknown(String),
     #[error(
         "node \"{0}\" is alive: stop its agent, run 'skein node reset' on it, and wait until it is no \
-         longer shown as alive; or add --force, which leaves its pods running until you reset it"
+         longer shown as alive; or add --force, which leaves its pods running until it learns of its removal"
     )]
     Alive(String),
     #[error("node \"{0}\" is the only voter: join a third node before you remove it")]

@@ -97,7 +97,7 @@ pub enum Volume {
     Verify(verify::Verify),
     /// Restore volumes from a backup. Their pods are stopped once the copy is complete, and start again on it.
     Restore(crate::commands::cluster::backup::volumes::Restore),
-    /// Remove volumes and their data. The files of an NFS volume stay on the server.
+    /// Remove volumes and their data. The files of an NFS volume stay on the server, unless an external provisioner deletes them.
     #[command(visible_alias = "remove")]
     Rm {
         /// Volume names.

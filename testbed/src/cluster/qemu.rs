@@ -13,6 +13,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use nix::sys::prctl::set_thp_disable;
 use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 use scenario::fault::Percent;
@@ -145,6 +146,9 @@ impl Qemu {
 
         let log = host.directory().join("qemu.log");
         qemu.stderr(fs::File::create(&log).map_err(file_error(&log))?);
+
+        // The allocator disables transparent huge pages. QEMU would inherit that, and emulate more slowly.
+        set_thp_disable(false).map_err(|errno| io_error("enable huge pages")(errno.into()))?;
 
         sys::join_network(&mut qemu, switch.namespace().try_clone().map_err(io_error("enter the switch"))?);
         OwnedChild::spawn(qemu).map_err(io_error("start QEMU"))

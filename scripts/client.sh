@@ -2,7 +2,7 @@
 # Checks the client-only build of skein (docs/run/laptop.md). The stages `client` and `client-macos` run its steps.
 #
 #   scripts/client.sh linux    lints and builds it, and prints its path
-#   scripts/client.sh macos    type-checks it for macOS, without linking; needs micromamba
+#   scripts/client.sh macos    type-checks it for macOS, without linking; needs rustup
 set -euo pipefail
 # shellcheck source=scripts/user.sh
 . "$(dirname "$0")/user.sh"
@@ -29,13 +29,10 @@ build_for_linux() {
     echo "$program"
 }
 
-# Not every toolchain comes from rustup, so this compiles the standard library from conda-forge's copy of its source.
 check_for_macos() {
-    local target=aarch64-apple-darwin version sources ring
-    version=$(rustc --version | cut -d' ' -f2)
-    sources=$CARGO_TARGET_DIR/rust-src-$version
-    if [ ! -d "$sources" ] && ! micromamba create --quiet --yes --prefix "$sources" --channel conda-forge "rust-src=$version"; then
-        echo "client: micromamba could not install rust-src $version: conda-forge may not have that version yet" >&2
+    local target=aarch64-apple-darwin ring
+    if ! rustup target add $target; then
+        echo "client: the standard library for $target is needed: install rustup, then run this again" >&2
         exit 1
     fi
 
@@ -43,9 +40,7 @@ check_for_macos() {
     ring=$(cargo pkgid ring)
     ring=${ring##*@}
 
-    RUSTC_BOOTSTRAP=1 __CARGO_TESTS_ONLY_SRC_ROOT=$sources/lib/rustlib/src/rust/library \
-        cargo check --locked -p cli --target $target -Zbuild-std \
-        --config "target.$target.ring_core_${ring//./_}_.rustc-link-lib=[]"
+    cargo check --locked -p cli --target $target --config "target.$target.ring_core_${ring//./_}_.rustc-link-lib=[]"
 }
 
 case ${1:-} in

@@ -117,6 +117,7 @@ impl Build<'_> {
         let is_set = |name| expanded_flag(step, scope, name).map(|value| value.map(|value| value != "false"));
         let unpacks = is_set("unpack")?;
         let has_parents = is_set("parents")? == Some(true);
+        let checksum = expanded_flag(step, scope, "checksum")?;
 
         let patterns =
             step.flag("exclude").map(|pattern| scope.expand_word(pattern)).collect::<Result<Vec<_>, _>>()?;
@@ -145,7 +146,7 @@ impl Build<'_> {
                 files::replace(&scratch.0.join(&scratch_name), text.as_bytes(), 0o644)?;
                 items.push(item(heredoc.name.as_ref(), node_in(scratch, &scratch_name)?, false)?);
             } else if let Some(repository) = git::source(step, scope, source)? {
-                let checkout = self.checkout(&repository, expanded_flag(step, scope, "checksum")?)?;
+                let checkout = self.checkout(&repository, checksum.clone())?;
                 let mut item = item(Path::new(""), checkout.files, false)?;
 
                 // Every fetch writes other bytes to `.git`.
@@ -155,23 +156,21 @@ impl Build<'_> {
                 }
                 items.push(item);
             } else if is_add && source.contains("://") {
-                let name = self.download(
-                    source,
-                    expanded_flag(step, scope, "checksum")?,
-                    &scratch.0.join(&scratch_name),
-                )?;
+                let name = self.download(source, checksum.as_deref(), &scratch.0.join(&scratch_name))?;
                 items.push(item(name.as_ref(), node_in(scratch, &scratch_name)?, unpacks == Some(true))?);
-            } else if expanded_flag(step, scope, "checksum")?.is_some() {
-                return Err(format!(
-                    "--checksum verifies only URLs and Git repositories: remove it for {source:?}"
-                )
-                .into());
             } else {
                 // With `--parents`, the preserved part of the path starts after `/./`.
                 let skipped_components = source
                     .split_once("/./")
                     .map_or(0, |(before, _)| normalize_path(before.as_ref()).iter().count());
                 for (path, node) in sources::find(&root, source, from.as_deref())? {
+                    if let Some(expected) = &checksum {
+                        if !node.stat.is_file() {
+                            return Err(format!("--checksum cannot verify {source}: name a file").into());
+                        }
+                        verify_checksum(source, node.open()?, expected)?;
+                    }
+
                     let name: PathBuf = if has_parents {
                         path.iter().skip(skipped_components).collect()
                     } else if node.stat.is_dir() {
@@ -191,7 +190,7 @@ impl Build<'_> {
     }
 
     /// Downloads `url` to `to` and verifies the checksum. Returns the file name from the URL.
-    fn download<'u>(&self, url: &'u str, checksum: Option<String>, to: &Path) -> Result<&'u str, StepError> {
+    fn download<'u>(&self, url: &'u str, checksum: Option<&str>, to: &Path) -> Result<&'u str, StepError> {
         let path = url.split(['?', '#']).next().unwrap_or(url);
         if !url.starts_with("http") || path.ends_with(".git") {
             let message =
@@ -202,11 +201,8 @@ impl Build<'_> {
         files::replace(to, b"", 0o600)?;
         self.host.download(url, &mut File::create(to)?).map_err(|error| format!("{url}: {error}"))?;
 
-        if let Some(expected) = checksum
-            && let actual = Digest::of_reader(File::open(to)?)?.to_string()
-            && actual != expected
-        {
-            return Err(format!("checksum mismatch for {url}: got {actual}, expected {expected}").into());
+        if let Some(expected) = checksum {
+            verify_checksum(url, File::open(to)?, expected)?;
         }
 
         Ok(path.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or("download"))
@@ -345,4 +341,13 @@ pub(crate) fn open_archive(file: File) -> Option<impl Read> {
     };
 
     portable::archive::if_tar(plain)
+}
+
+fn verify_checksum(source: &str, content: File, expected: &str) -> Result<(), StepError> {
+    let actual = Digest::of_reader(content)?.to_string();
+    if actual != expected {
+        return Err(format!("checksum mismatch for {source}: got {actual}, expected {expected}").into());
+    }
+
+    Ok(())
 }

@@ -151,6 +151,12 @@ pub fn steps_get_seeded_caches_ssh_agents_and_the_host_network(world: &World) {
     project.build("-o copied", "FROM scratch\nCOPY --parents=false Dockerfile /file", 0, "");
     project.run("test -f copied/file");
 
+    let checksum = project.run("echo data >context/data; sha256sum <context/data");
+    let add = |source: &str| format!("FROM scratch\nADD --checksum=sha256:{} {source} /", &checksum[..64]);
+    project.build("-o verified", &add("data"), 0, "");
+    project.build("-o verified", &add("Dockerfile"), 1, "checksum mismatch");
+    project.build("-o verified", &add("."), 1, "name a file");
+
     project.build("--check", "FROM small:1\nRUN exit 1", 0, "no problems");
     project.build("--check", "FROM small:1\nCMD a", 1, "Dockerfile:2: JSONArgsRecommended");
     project.run("skein rmi -f steps");
@@ -190,7 +196,6 @@ pub fn git_repository_is_added_with_only_the_builds_credentials(world: &World) {
 
     for (source, expected) in [
         (format!("--checksum={} {url}", commit.trim()), "checksum mismatch"),
-        ("--checksum=sha256:00 Dockerfile".into(), "verifies only URLs"),
         (format!("{url}#:outside"), "has no directory outside"),
         ("file:///srv/repositories/a.git".into(), "unsupported URL"),
         ("ssh://127.0.0.1:8097/a.git".into(), "--ssh default"),

@@ -130,6 +130,11 @@ pub fn spec_digest(spec: CertificateSpec<'_>) -> String {
     STANDARD.encode(&digest(&SHA256, Value::Object(fields).to_string().as_bytes()).as_ref()[..9])
 }
 
+/// An imported Secret has no digest at first.
+fn is_spec_unchanged(spec: CertificateSpec<'_>, secret: &Object) -> bool {
+    secret.annotation(SPEC_DIGEST_ANNOTATION).is_none_or(|digest| digest == spec_digest(spec))
+}
+
 /// The validity of the Secret's certificate, if it matches the spec and comes from this CA, or is self-signed.
 /// It need not be from skein, so a root that was copied from another cluster is kept.
 pub fn current_validity(
@@ -158,14 +163,13 @@ pub fn current_validity(
     let wanted_names: BTreeSet<String> =
         wanted_names.chain(ip_addresses(spec).map(|address| address.to_string())).collect();
     let mut common_names = certificate.subject().iter_common_name().filter_map(|name| name.as_str().ok());
-    let is_current =
-        secret.annotation(SPEC_DIGEST_ANNOTATION).is_none_or(|digest| digest == spec_digest(spec))
-            && names.collect::<BTreeSet<_>>() == wanted_names
-            && (spec.common_name().is_empty() || common_names.any(|name| name == spec.common_name()))
-            && certificate.is_ca() == spec.is_ca()
-            && certificate.issuer().as_raw() == signer.subject().as_raw()
-            && certificate.verify_signature(Some(signer.public_key())).is_ok()
-            && authority.is_none_or(|authority| authority.root_pem == credential.root_pem);
+    let is_current = is_spec_unchanged(spec, secret)
+        && names.collect::<BTreeSet<_>>() == wanted_names
+        && (spec.common_name().is_empty() || common_names.any(|name| name == spec.common_name()))
+        && certificate.is_ca() == spec.is_ca()
+        && certificate.issuer().as_raw() == signer.subject().as_raw()
+        && certificate.verify_signature(Some(signer.public_key())).is_ok()
+        && authority.is_none_or(|authority| authority.root_pem == credential.root_pem);
 
     let not_before = certificate.validity().not_before.timestamp();
     let not_after = certificate.validity().not_after.timestamp();
@@ -199,7 +203,12 @@ fn keeps_key(spec: CertificateSpec<'_>) -> bool {
 
 fn key_to_keep(spec: CertificateSpec<'_>, old: Option<&Object>) -> Option<Credential> {
     let old = old?;
-    if keeps_key(spec) && has_requested_key(spec, old) { Credential::from_secret(old).ok() } else { None }
+
+    // A CA that was imported with another kind of key must not expire because of that.
+    let is_renewal_of_ca = spec.is_ca() && is_spec_unchanged(spec, old);
+    let is_usable = is_renewal_of_ca || has_requested_key(spec, old);
+
+    if keeps_key(spec) && is_usable { Credential::from_secret(old).ok() } else { None }
 }
 
 /// A CA's key may have no other copy, and its clients trust no other key.

@@ -89,6 +89,18 @@ fn key_of_a_ca_that_cannot_be_kept_is_replaced_only_on_request() {
 }
 
 #[test]
+fn imported_ca_is_renewed_with_its_key_whatever_the_algorithm() {
+    let original = json!({"commonName": "a", "isCA": true, "privateKey": {"algorithm": "Ed25519"}});
+    let imported = Object(json!({"data": issue_secret(&original, None, None, NOW).0["data"]}));
+
+    let spec = json!({"commonName": "a", "isCA": true, "privateKey": {"algorithm": "ECDSA"}});
+    let first = issue_secret(&spec, None, Some(&imported), NOW + 60);
+    let second = issue_secret(&spec, None, Some(&first), NOW + 120);
+
+    assert_eq!(second.0["data"]["tls.key"], imported.0["data"]["tls.key"]);
+}
+
+#[test]
 fn signing_request_keeps_a_key_only_on_request_and_with_the_right_algorithm() {
     let old = issue_secret(&json!({"commonName": "a"}), None, None, NOW);
 

@@ -141,8 +141,6 @@ pub fn spec_obstacle<'a>(cx: &Context<'a>, deployment: &'a Cached, set: &Cached)
         Reason::OptedOut(REBALANCE)
     } else if spec.template().metadata().annotations().get(SAFE_TO_EVICT) == Some("false") {
         Reason::OptedOut(SAFE_TO_EVICT)
-    } else if spec.template().metadata().annotations().get(api::FENCING) == Some("true") {
-        Reason::Fenced
     } else if pod.volumes().any(is_local) {
         Reason::LocalData
     } else if is_fenced() {

@@ -136,6 +136,12 @@ fn immovable_deployments_are_skipped_with_a_reason() {
 
     let mut fixture = after_failure([
         fenced.0,
+        deployment_with(
+            "fenced-template",
+            4,
+            &["spec", "template", "metadata", "annotations"],
+            json!({api::FENCING: "true"}),
+        ),
         deployment("single", 1),
         deployment("budget", 4),
         deployment_with(
@@ -163,6 +169,7 @@ fn immovable_deployments_are_skipped_with_a_reason() {
         plan(&fixture).skipped.into_iter().map(|skipped| (skipped.deployment, skipped.reason)).collect();
     for (name, reason) in [
         ("fenced", "are fenced"),
+        ("fenced-template", "are fenced"),
         ("single", "single replica"),
         ("budget", "PodDisruptionBudget none"),
         ("opted-out", "opted out"),

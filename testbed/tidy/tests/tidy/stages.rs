@@ -116,6 +116,31 @@ fn stages_and_groups_name_only_what_is_defined() {
 }
 
 #[test]
+fn inputs_of_a_section_include_the_sections_that_it_imports() {
+    let table = Table::read();
+    let files = files();
+    let sections: Vec<_> = table.all(Kind::Inputs).filter(|set| set.name.starts_with("section-")).collect();
+    let mut violations = Vec::new();
+
+    for section in &sections {
+        let scripts = files.iter().filter(|file| section.items.contains(&file.path));
+        for line in scripts.flat_map(|script| script.text.lines()) {
+            let Some(import) = line.strip_prefix("import ").or(line.strip_prefix("from ")) else { continue };
+            let module = import.split(' ').next().unwrap_or_default();
+            let path = format!("testbed/vm/replicated/{module}.py");
+
+            let is_of_a_section = sections.iter().any(|other| other.items.contains(&path));
+            if is_of_a_section && !section.items.contains(&path) {
+                violations.push(format!("{} lacks {path}", section.name));
+            }
+        }
+    }
+
+    assert!(!sections.is_empty(), "the sections have other names");
+    assert_none("sections in .ci/inputs.sh:", violations);
+}
+
+#[test]
 fn every_stage_of_the_gate_depends_on_all_that_is_shipped() {
     let table = Table::read();
     let gate = table.all(Kind::Group).find(|group| group.name == "gate").expect("there is a gate");

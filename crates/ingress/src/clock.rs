@@ -10,7 +10,7 @@ pub fn wall() -> jiff::Timestamp {
     jiff::Timestamp::now()
 }
 
-pub fn random_bytes() -> Option<[u8; 16]> {
+pub fn random_bytes<const LENGTH: usize>() -> Option<[u8; LENGTH]> {
     ring::rand::generate(&ring::rand::SystemRandom::new()).ok().map(ring::rand::Random::expose)
 }
 

@@ -1,6 +1,7 @@
 //! Issues self-signed and CA-signed certificates, and decides whether a Secret's certificate is still right.
 //! Times are Unix seconds.
 
+mod inheritance;
 #[cfg(test)]
 mod tests;
 
@@ -162,10 +163,9 @@ pub fn current_validity(
     let wanted_names = spec.dns_names().chain(spec.uris()).chain(spec.email_addresses()).map(String::from);
     let wanted_names: BTreeSet<String> =
         wanted_names.chain(ip_addresses(spec).map(|address| address.to_string())).collect();
-    let mut common_names = certificate.subject().iter_common_name().filter_map(|name| name.as_str().ok());
     let is_current = is_spec_unchanged(spec, secret)
         && names.collect::<BTreeSet<_>>() == wanted_names
-        && (spec.common_name().is_empty() || common_names.any(|name| name == spec.common_name()))
+        && has_common_name(spec, &certificate)
         && certificate.is_ca() == spec.is_ca()
         && certificate.issuer().as_raw() == signer.subject().as_raw()
         && certificate.verify_signature(Some(signer.public_key())).is_ok()
@@ -178,6 +178,11 @@ pub fn current_validity(
     is_current.then_some(Validity { not_before, not_after, renews_at })
 }
 
+fn has_common_name(spec: CertificateSpec<'_>, certificate: &X509Certificate<'_>) -> bool {
+    let mut names = certificate.subject().iter_common_name().filter_map(|name| name.as_str().ok());
+    spec.common_name().is_empty() || names.any(|name| name == spec.common_name())
+}
+
 fn ip_addresses(spec: CertificateSpec<'_>) -> impl Iterator<Item = IpAddr> {
     spec.ip_addresses().filter_map(|text| text.parse().ok())
 }
@@ -188,6 +193,20 @@ fn key_algorithm(spec: CertificateSpec<'_>) -> &'static SignatureAlgorithm {
         ("ECDSA", 384) => &rcgen::PKCS_ECDSA_P384_SHA384,
         _ => &rcgen::PKCS_ECDSA_P256_SHA256,
     }
+}
+
+fn generate_key(spec: CertificateSpec<'_>) -> Result<KeyPair, Failure> {
+    /// What precedes the seed of an Ed25519 key in version 1 of PKCS #8 (RFC 8410).
+    const ED25519_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+
+    let algorithm = key_algorithm(spec);
+    if algorithm != &rcgen::PKCS_ED25519 {
+        return Ok(KeyPair::generate_for(algorithm)?);
+    }
+
+    // rcgen would write version 2, which OpenSSL 3.0 cannot read.
+    let seed: [u8; 32] = crate::clock::random_bytes().ok_or("no randomness")?;
+    Ok(KeyPair::try_from([ED25519_PREFIX, &seed].concat())?)
 }
 
 /// Whether a Secret's key has the algorithm that the spec asks for. skein cannot generate RSA, so any key serves for it.
@@ -250,7 +269,7 @@ impl SigningRequest {
         let (request, key_pem) = match key_to_keep(spec, old) {
             Some(old) => (params.serialize_request(&old)?, old.key_pem),
             None => {
-                let key = KeyPair::generate_for(key_algorithm(spec))?;
+                let key = generate_key(spec)?;
                 (params.serialize_request(&key)?, key.serialize_pem().into())
             }
         };
@@ -271,15 +290,18 @@ pub fn issue(
     old: Option<&Object>,
     now: i64,
 ) -> Result<Value, Failure> {
-    let params = params(spec, now)?;
-    let (certificate, key_pem) = match key_to_keep(spec, old) {
-        Some(old) => (sign(&params, &old, authority)?, old.key_pem),
+    let mut params = params(spec, now)?;
+    let (certificate, key_pem) = match old.zip(key_to_keep(spec, old)) {
+        Some((secret, kept)) => {
+            inheritance::apply(&mut params, spec, secret, &parse(&kept.chain[0])?)?;
+            (sign(&params, &kept, authority)?, kept.key_pem)
+        }
         None => {
             if let Some(old) = old {
                 check_key_may_be_replaced(spec, old)?;
             }
 
-            let key = KeyPair::generate_for(key_algorithm(spec))?;
+            let key = generate_key(spec)?;
             (sign(&params, &key, authority)?, key.serialize_pem().into())
         }
     };
@@ -360,7 +382,7 @@ fn params(spec: CertificateSpec<'_>, now: i64) -> Result<CertificateParams, Fail
     }
 
     // rcgen would derive it from the key, which a renewal may keep.
-    params.serial_number = Some(crate::clock::random_bytes().ok_or("no randomness")?.to_vec().into());
+    params.serial_number = Some(crate::clock::random_bytes::<16>().ok_or("no randomness")?.to_vec().into());
 
     let to_date_time =
         |seconds: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds.max(0).unsigned_abs());

@@ -101,6 +101,52 @@ fn imported_ca_is_renewed_with_its_key_whatever_the_algorithm() {
 }
 
 #[test]
+fn renewed_ca_keeps_its_subject_key_identifier_and_constraints() {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, "root");
+    params
+        .distinguished_name
+        .push(DnType::CountryName, rcgen::DnValue::PrintableString("DE".try_into().unwrap()));
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
+    params.key_identifier_method = rcgen::KeyIdMethod::PreSpecified(vec![7; 20]);
+    params.name_constraints = Some(rcgen::NameConstraints {
+        permitted_subtrees: vec![rcgen::GeneralSubtree::DnsName("a.test".into())],
+        excluded_subtrees: Vec::new(),
+    });
+
+    let key = KeyPair::generate().unwrap();
+    let original = params.self_signed(&key).unwrap();
+    let data =
+        json!({"tls.crt": STANDARD.encode(original.pem()), "tls.key": STANDARD.encode(key.serialize_pem())});
+    let original = parse(original.der()).unwrap();
+
+    let spec = json!({"commonName": "root", "isCA": true});
+    let first = issue_secret(&spec, None, Some(&Object(json!({"data": data}))), NOW);
+    let second = issue_secret(&spec, None, Some(&first), NOW + 60);
+    let credential = authority(&second);
+    let renewed = parse(&credential.chain[0]).unwrap();
+
+    assert_eq!(renewed.subject().as_raw(), original.subject().as_raw());
+    for extension in original.iter_extensions() {
+        let copy = renewed.get_extension_unique(&extension.oid).unwrap().unwrap();
+        assert_eq!((copy.critical, copy.value), (extension.critical, extension.value), "{}", extension.oid);
+    }
+
+    let renamed = issue_secret(&json!({"commonName": "other", "isCA": true}), None, Some(&second), NOW + 120);
+    assert_eq!(parse(&authority(&renamed).chain[0]).unwrap().subject().to_string(), "CN=other");
+}
+
+#[test]
+fn ed25519_key_is_in_version_1_of_pkcs8() {
+    let spec = json!({"privateKey": {"algorithm": "Ed25519"}});
+    let key = generate_key(CertificateSpec::new(&spec)).unwrap();
+
+    // Version 2 has the number 1, and appends the public key.
+    assert_eq!((key.serialized_der()[4], key.serialized_der().len()), (0, 48));
+}
+
+#[test]
 fn signing_request_keeps_a_key_only_on_request_and_with_the_right_algorithm() {
     let old = issue_secret(&json!({"commonName": "a"}), None, None, NOW);
 

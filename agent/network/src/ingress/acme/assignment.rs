@@ -76,6 +76,12 @@ impl Issuers {
         }
     }
 
+    /// An issuer whose CA is in this Secret.
+    fn signing_with(&self, secret: &SecretName) -> Option<&Object> {
+        let mut issuers = self.objects.values().map(|issuer| &**issuer);
+        issuers.find(|issuer| matches!(authority_of(issuer), Some(Authority::Ca(name)) if name == *secret))
+    }
+
     /// Whether asking an issuer for this name needs the permission to use it.
     fn is_reserved(&self, issuer: &Object, name: &str) -> bool {
         let cluster_issuers =
@@ -141,11 +147,12 @@ pub fn assign(mut requests: Vec<Request>, issuers: &Issuers) -> Tasks {
     }
 
     for (_, request) in claims.values() {
+        if let Err(why) = check_authorities(request, &claims, issuers) {
+            tasks.signing.insert(task_key(request), signing_task(request, Err(why)));
+            continue;
+        }
+
         match issuers.of(request).ok().and_then(authority_of) {
-            Some(_) if is_circular(request, &claims, issuers) => {
-                let why = "its chain of CAs is circular: start it with a selfSigned issuer".into();
-                tasks.signing.insert(task_key(request), signing_task(request, Err(why)));
-            }
             Some(authority) => {
                 tasks.signing.insert(task_key(request), signing_task(request, Ok(authority)));
             }
@@ -246,6 +253,26 @@ fn check_acme_certificate(request: &Request, issuers: &Issuers) -> Result<(), St
     }
 
     issuer_settings(request, issuers).map(drop)
+}
+
+/// A request must not be its own CA, or overwrite an issuer's CA with an ordinary certificate.
+fn check_authorities(request: &Request, claims: &Claims, issuers: &Issuers) -> Result<(), String> {
+    if is_circular(request, claims, issuers) {
+        return Err("its chain of CAs is circular: start it with a selfSigned issuer".into());
+    }
+
+    let spec = request.certificate.as_ref().map(|certificate| CertificateSpec::new(&certificate.spec));
+    if spec.is_some_and(|spec| spec.is_ca()) {
+        return Ok(());
+    }
+
+    match issuers.signing_with(&request.secret_name()) {
+        Some(issuer) => Err(format!(
+            "its Secret has the CA of the issuer {}, whose key would be lost: use another Secret, or a Certificate with 'isCA: true'",
+            issuer.name()
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Whether the chain of signers above a request does not end.

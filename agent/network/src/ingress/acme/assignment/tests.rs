@@ -10,7 +10,6 @@ fn issuers() -> Issuers {
         ("other-http", acme("b", json!({"http01": {}}))),
         ("dns", acme("c", json!({"dns01": {"rfc2136": {"nameserver": "ns.test"}}}))),
         ("self", json!({"selfSigned": {}})),
-        ("ca", json!({"ca": {"secretName": "tls"}})),
     ];
 
     let objects = specs.into_iter().map(|(name, spec)| {
@@ -23,6 +22,16 @@ fn issuers() -> Issuers {
         serves_acme_certificates: true,
         checks_acme_issuers: true,
     }
+}
+
+/// Also the issuer `ca`, which signs with the requests' Secret.
+fn issuers_with_ca() -> Issuers {
+    let issuer =
+        Object(json!({"metadata": {"name": "ca", "uid": "ca"}, "spec": {"ca": {"secretName": "tls"}}}));
+
+    let mut issuers = issuers();
+    issuers.objects.insert((String::new(), "ca".into()), Arc::new(issuer));
+    issuers
 }
 
 /// All requests of these tests are for the Secret `kube-system/tls`.
@@ -136,8 +145,25 @@ fn signed_requests_precede_acme_and_keep_their_spec() {
 
 #[test]
 fn certificate_cannot_be_its_own_ca() {
-    let tasks = assign(vec![certificate("root", "ca", "a.test")], &issuers());
+    let tasks = assign(vec![certificate("root", "ca", "a.test")], &issuers_with_ca());
     assert!(refusal(&tasks, "root").contains("circular"));
+}
+
+#[test]
+fn only_a_certificate_of_a_ca_gets_the_secret_of_an_issuer() {
+    for request in [
+        certificate("leaf", "self", "a.test"),
+        certificate("leaf", "http", "a.test"),
+        ingress("leaf", "self", "a.test"),
+        ingress("leaf", "http", "a.test"),
+    ] {
+        let tasks = assign(vec![request], &issuers_with_ca());
+        assert!(tasks.acme.is_empty() && refusal(&tasks, "leaf").contains("the CA of the issuer ca"));
+    }
+
+    let mut root = certificate("root", "self", "a.test");
+    root.certificate.as_mut().unwrap().spec["isCA"] = json!(true);
+    assert!(assign(vec![root], &issuers_with_ca()).signing[&key("root")].authority.is_ok());
 }
 
 #[test]

@@ -322,6 +322,22 @@ fn expanded_flag(step: &Instruction, scope: &Scope, name: &str) -> Result<Option
     step.flag(name).last().map(|value| scope.expand_word(value)).transpose()
 }
 
+/// A flag that is true or false. Without a value, it is true.
+fn expanded_switch(step: &Instruction, scope: &Scope, name: &str) -> Result<Option<bool>, String> {
+    let Some(value) = expanded_flag(step, scope, name)? else { return Ok(None) };
+    let switch = parse_switch(&value).ok_or(format!("invalid --{name}={value}: use true or false"))?;
+
+    Ok(Some(switch))
+}
+
+fn parse_switch(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "" | "true" | "1" => Some(true),
+        "false" | "0" => Some(false),
+        _ => None,
+    }
+}
+
 /// An entry in one of the build's staging directories.
 fn node_in(directory: &StagedTree, name: &str) -> io::Result<Node> {
     let root = Node::root(std::slice::from_ref(&directory.0), Ignore::default())?;

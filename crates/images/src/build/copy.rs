@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::sources::{self, Tree};
-use super::{Build, Draft, StepError, StepResult, expanded_flag, git, node_in};
+use super::{Build, Draft, StepError, StepResult, expanded_flag, expanded_switch, git, node_in};
 use crate::dockerfile::ignore::{Ignore, normalize_path};
 use crate::dockerfile::words::Scope;
 use crate::dockerfile::{Instruction, heredoc_delimiter};
@@ -53,7 +53,7 @@ impl Build<'_> {
         let is_directory = to == "."
             || to.ends_with('/')
             || to.ends_with("/.")
-            || expanded_flag(step, scope, "parents")?.is_some_and(|value| value != "false");
+            || expanded_switch(step, scope, "parents")? == Some(true);
         let to = draft.absolute_path(to);
         let chown = expanded_flag(step, scope, "chown")?;
         let chmod = expanded_flag(step, scope, "chmod")?;
@@ -114,9 +114,8 @@ impl Build<'_> {
     ) -> Result<Vec<CopySource>, StepError> {
         let from = expanded_flag(step, scope, "from")?;
         let is_add = step.keyword == "ADD";
-        let is_set = |name| expanded_flag(step, scope, name).map(|value| value.map(|value| value != "false"));
-        let unpacks = is_set("unpack")?;
-        let has_parents = is_set("parents")? == Some(true);
+        let unpacks = expanded_switch(step, scope, "unpack")?;
+        let has_parents = expanded_switch(step, scope, "parents")? == Some(true);
         let checksum = expanded_flag(step, scope, "checksum")?;
 
         let patterns =
@@ -143,6 +142,10 @@ impl Build<'_> {
             if let Some(heredoc) = heredoc_delimiter(source).and_then(|_| heredocs.next()) {
                 let text =
                     if heredoc.expands { scope.expand_heredoc(&heredoc.body)? } else { heredoc.body.clone() };
+                if let Some(expected) = &checksum {
+                    verify_checksum(&heredoc.name, text.as_bytes(), expected)?;
+                }
+
                 files::replace(&scratch.0.join(&scratch_name), text.as_bytes(), 0o644)?;
                 items.push(item(heredoc.name.as_ref(), node_in(scratch, &scratch_name)?, false)?);
             } else if let Some(repository) = git::source(step, scope, source)? {
@@ -168,7 +171,7 @@ impl Build<'_> {
                         if !node.stat.is_file() {
                             return Err(format!("--checksum cannot verify {source}: name a file").into());
                         }
-                        verify_checksum(source, node.open()?, expected)?;
+                        verify_checksum(&path.to_string_lossy(), node.open()?, expected)?;
                     }
 
                     let name: PathBuf = if has_parents {
@@ -343,8 +346,10 @@ pub(crate) fn open_archive(file: File) -> Option<impl Read> {
     portable::archive::if_tar(plain)
 }
 
-fn verify_checksum(source: &str, content: File, expected: &str) -> Result<(), StepError> {
-    let actual = Digest::of_reader(content)?.to_string();
+fn verify_checksum(source: &str, content: impl Read, expected: &str) -> Result<(), StepError> {
+    let expected: Digest = expected.parse().map_err(|error| format!("--checksum: {error}"))?;
+    let actual = Digest::of_reader(content)?;
+
     if actual != expected {
         return Err(format!("checksum mismatch for {source}: got {actual}, expected {expected}").into());
     }

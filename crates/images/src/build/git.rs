@@ -6,7 +6,7 @@ use std::path::Path;
 use api::skein_v1::{BuildOptions, GIT_COMMIT, GIT_FILES, GitSource};
 
 use super::stages::{self, Base};
-use super::{Build, Draft, LineError, StagePlan, StepError, expanded_flag};
+use super::{Build, Draft, LineError, StagePlan, StepError, expanded_switch};
 use crate::dockerfile::Instruction;
 use crate::dockerfile::ignore::Ignore;
 use crate::dockerfile::words::Scope;
@@ -32,8 +32,7 @@ pub(super) fn source(step: &Instruction, scope: &Scope, text: &str) -> Result<Op
         return Ok(None);
     }
 
-    let keeps_git_directory =
-        expanded_flag(step, scope, "keep-git-dir")?.is_some_and(|value| value != "false");
+    let keeps_git_directory = expanded_switch(step, scope, "keep-git-dir")? == Some(true);
     Ok(Some(GitSource { url: text.into(), keeps_git_directory }))
 }
 

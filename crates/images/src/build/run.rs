@@ -375,7 +375,7 @@ impl MountOptions {
     }
 
     fn is_set(&self, name: &str) -> bool {
-        self.get(name).is_some_and(|value| value != "false")
+        self.get(name).is_some_and(|value| super::parse_switch(value) != Some(false))
     }
 
     fn number(&self, name: &str, radix: u32, default: u32) -> Result<u32, String> {

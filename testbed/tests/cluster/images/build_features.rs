@@ -148,7 +148,8 @@ pub fn steps_get_seeded_caches_ssh_agents_and_the_host_network(world: &World) {
     project.build("-t steps --allow network.host", on_host, 0, &project.run("readlink /proc/self/ns/net"));
     project.build("", on_host, 1, "--allow network.host");
 
-    project.build("-o copied", "FROM scratch\nCOPY --parents=false Dockerfile /file", 0, "");
+    project.build("-o copied", "FROM scratch\nCOPY --parents=False Dockerfile /file", 0, "");
+    project.build("-o copied", "FROM scratch\nCOPY --parents=maybe Dockerfile /file", 1, "use true or false");
     project.run("test -f copied/file");
 
     let checksum = project.run("echo data >context/data; sha256sum <context/data");
@@ -156,6 +157,7 @@ pub fn steps_get_seeded_caches_ssh_agents_and_the_host_network(world: &World) {
     project.build("-o verified", &add("data"), 0, "");
     project.build("-o verified", &add("Dockerfile"), 1, "checksum mismatch");
     project.build("-o verified", &add("."), 1, "name a file");
+    project.build("-o verified", &(add("<<A") + "\nother\nA"), 1, "checksum mismatch");
 
     project.build("--check", "FROM small:1\nRUN exit 1", 0, "no problems");
     project.build("--check", "FROM small:1\nCMD a", 1, "Dockerfile:2: JSONArgsRecommended");

@@ -115,7 +115,7 @@ fn renewed_ca_keeps_its_subject_key_identifier_and_constraints() {
         excluded_subtrees: Vec::new(),
     });
 
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let original = params.self_signed(&key).unwrap();
     let data =
         json!({"tls.crt": STANDARD.encode(original.pem()), "tls.key": STANDARD.encode(key.serialize_pem())});

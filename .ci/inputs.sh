@@ -100,7 +100,8 @@ inputs reboots 'agent/operations/src/reboot*' 'cli/commands/src/commands/cluster
 inputs fleet '*/obstacles.rs' crates/control/src/obstacles '*/witness.rs' 'cli/commands/src/commands/cluster/'{document,drain,upgrade}'*' packaging "${without_tests[@]}"
 inputs client Cargo.toml cli/Cargo.toml cli/commands/Cargo.toml cli/src/main.rs crates/portable 'cli/commands/src/platform*' scripts/client.sh
 inputs retention '*retention.rs' '*/garbage.rs' agent/disks/src/images/retention "${without_tests[@]}"
-inputs fuzz-driver testbed/fuzz scripts/fuzz-guided.sh
+# The corpus only grows by failing inputs, which `make test` checks.
+inputs fuzz-driver testbed/fuzz scripts/fuzz-guided.sh ':!testbed/fuzz/corpus'
 inputs fuzz-targets '*/fuzzing.rs' '*codec.rs' '*/wire.rs'
 inputs api-parsers 'crates/api/src/document*' 'crates/api/src/manifest*' 'crates/api/src/protobuf*'
 inputs stream-parsers 'agent/server/src/server/pod_streams/spdy*' crates/ingress/src/framing.rs

@@ -100,7 +100,7 @@ inputs reboots 'agent/operations/src/reboot*' 'cli/commands/src/commands/cluster
 inputs fleet '*/obstacles.rs' crates/control/src/obstacles '*/witness.rs' 'cli/commands/src/commands/cluster/'{document,drain,upgrade}'*' packaging "${without_tests[@]}"
 inputs client Cargo.toml cli/Cargo.toml cli/commands/Cargo.toml cli/src/main.rs crates/portable 'cli/commands/src/platform*' scripts/client.sh
 inputs retention '*retention.rs' '*/garbage.rs' agent/disks/src/images/retention "${without_tests[@]}"
-# The corpus only grows by failing inputs, which `make test` checks.
+# A new input in the corpus leaves the results valid, because `make test` checks it.
 inputs fuzz-driver testbed/fuzz scripts/fuzz-guided.sh ':!testbed/fuzz/corpus'
 inputs fuzz-targets '*/fuzzing.rs' '*codec.rs' '*/wire.rs'
 inputs api-parsers 'crates/api/src/document*' 'crates/api/src/manifest*' 'crates/api/src/protobuf*'

@@ -155,3 +155,30 @@ pub fn rewrite_wins_over_a_concurrent_expiry() {
     assert!(has_key(&world, leader), "its TTL restarted");
     assert!(world.run_until(3_000, |world| (1..=3).all(|node| !has_key(world, node))), "it finally expires");
 }
+
+#[test]
+fn slow_sync_of_a_blocking_driver_does_not_shorten_a_ttl() {
+    const ATTEMPTS: u64 = 50;
+    const SYNC_MS: u64 = 1_500;
+
+    let mut world = World::new(1, 0);
+    world.uses_blocking_driver = true;
+    world.add(1);
+    let mut world = scenarios::grow_and_open_session(world, &[], &[]);
+
+    for attempt in 1..=ATTEMPTS {
+        // Only these two writes are slow, because a slow deletion would make up for the lost time.
+        let node = world.nodes.get_mut(&1).unwrap();
+        node.slow_until = world.now + SYNC_MS + 100;
+        node.slow_ms = SYNC_MS;
+
+        // The second waits for the first one's sync, so a check for expired keys is due in its round.
+        for (sequence, op) in [(2 * attempt - 1, write(0, 1)), (2 * attempt, write(1, 2))] {
+            let id = world.clients.next_proposal_id();
+            world.input(1, Input::Propose { id, command: transact(sequence, op) });
+            world.run_for(5);
+        }
+
+        assert!(world.run_until(10_000, |world| world.ttls.expired == 2 * attempt), "both keys expire");
+    }
+}

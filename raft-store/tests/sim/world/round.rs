@@ -75,7 +75,9 @@ impl World {
                 return self.schedule(restart_at, Event::Restart(id));
             }
 
-            if self.rng.random_bool(0.3) {
+            // On a slow disk, `now` is from before the sync and its effects are still withheld. A real
+            // driver would perform them and read its clock before it handles more input.
+            if self.rng.random_bool(0.3) && !is_slow {
                 replica.handle(now, Input::Tick);
             }
         }

@@ -15,6 +15,7 @@ inputs shipped Cargo.toml Cargo.lock rust-toolchain.toml agent cli crates netfab
 inputs make-targets Makefile
 inputs cluster-tests testbed/tests testbed/released .config/nextest.toml scripts/test.sh
 inputs kernel-tests crates/images/tests crates/runtime/tests netfabric/tests
+inputs store-simulator raft-store/tests/sim
 inputs parity-tests testbed/parity ':!*.md'
 inputs client-tests testbed/clients
 inputs console-tests cli/console/tests scripts/console-test.sh
@@ -71,7 +72,7 @@ section waiting waiting.py notes commands.py
 inputs vm-replicated testbed/vm/replicated testbed/vm/{image,minimal}.sh "${without_sections[@]}"
 
 # The parts of the product that the standing stages depend on.
-inputs store raft-store
+inputs store raft-store "${without_tests[@]}"
 inputs cores agent/cores
 inputs control crates/control
 inputs replication-rules 'crates/control/src/replication*' 'crates/api/src/replication*'

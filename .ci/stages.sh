@@ -171,7 +171,7 @@ for part in 1 2 3; do
         'make chaos-store PROFILE=dist SECONDS=1200 HOSTS=5 SEED=$seed'
 done
 
-stage seeds 10 simulators store "New seeds of the Raft simulator" 'make sim SEEDS=1500 FROM=$seed'
+stage seeds 10 simulators "store store-simulator" "New seeds of the Raft simulator" 'make sim SEEDS=1500 FROM=$seed'
 for part in 1 2; do
     stage "seeds-cluster-$part" 20 simulators "store cores control" "New seeds of the cluster simulator: part $part of 2" \
         'make sim-cluster SEEDS=1000 FROM=$seed'

@@ -6,13 +6,19 @@ use crate::support::shell::sh;
 use crate::support::world::World;
 
 /// The status code and the body. `request` is a method, a path and further arguments of curl.
+///
+/// Only the further arguments are read by the shell. In the path, an `&` would send curl to the background.
 pub fn call(world: &World, host: usize, request: &str) -> (u16, String) {
     let (method, rest) = request.split_once(' ').unwrap();
-    let curl = format!(
-        "curl -gs --unix-socket /run/skein/docker.sock -w '%{{http_code}}' -X {method} localhost{rest}"
-    );
-    let mut body = sh(world, host, &curl);
-    (body.split_off(body.len() - 3).parse().unwrap(), body)
+    let (path, arguments) = rest.split_once(' ').unwrap_or((rest, ""));
+    assert!(!path.contains('\''), "{request}: the path needs no quotes");
+
+    let curl = "curl -gs --unix-socket /run/skein/docker.sock -w '\\n%{http_code}'";
+    let output = sh(world, host, &format!("{curl} -X {method} 'localhost{path}' {arguments}"));
+
+    let (body, status) =
+        output.rsplit_once('\n').unwrap_or_else(|| panic!("{request}: no status in {output:?}"));
+    (status.parse().unwrap(), body.to_owned())
 }
 
 fn call_for_json(world: &World, request: &str) -> Value {

@@ -172,7 +172,7 @@ pub fn stop_and_restart_take_a_signal(world: &World) {
         expected_log += "up\n";
         until_prints(world, "skein logs signalled", &expected_log);
 
-        send(world, &format!("POST '/containers/signalled/{request}&t=60'"));
+        send(world, &format!("POST /containers/signalled/{request}&t=60"));
         expected_log += &format!("{signal}\n");
     }
     until_prints(world, "skein logs signalled", &expected_log);
@@ -199,7 +199,7 @@ pub fn top_stats_and_export_describe_a_container(world: &World) {
     assert_refused(world, "GET /containers/described/top?ps_args=-ef+%7C+cat", 400, "ps failed");
 
     let sent_bytes = || {
-        let report = send(world, "GET '/containers/described/stats?stream=0&one-shot=1'");
+        let report = send(world, "GET /containers/described/stats?stream=0&one-shot=1");
         report["networks"]["eth0"]["tx_bytes"].as_u64().unwrap()
     };
     let sent_before = sent_bytes();
@@ -272,7 +272,7 @@ fn type_until_detached(world: &World, path: &str, keys: &str) {
 pub fn detach_keys_leave_the_process_running(world: &World) {
     let command = r#"while read line; do echo "$line $(busybox stty size)" >> /typed; done"#;
     run(world, "typist", &format!("-it small:1 sh -c '{command}'"));
-    send(world, "POST '/containers/typist/resize?h=30&w=100'");
+    send(world, "POST /containers/typist/resize?h=30&w=100");
 
     let attach = "/containers/typist/attach?stream=1&stdin=1&stdout=1";
     type_until_detached(world, attach, "one\n\x10\x11dropped\n");

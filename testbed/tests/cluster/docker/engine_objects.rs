@@ -28,7 +28,7 @@ pub fn buildkit_clients_are_told_the_remedy(world: &World) {
         ("POST /grpc", 501),
         ("POST /session", 501),
         ("POST /build?version=2", 400),
-        ("POST '/images/create?fromImage=moby/buildkit&tag=buildx-stable-1'", 500),
+        ("POST /images/create?fromImage=moby/buildkit&tag=buildx-stable-1", 500),
     ] {
         let body = expect(world, 0, request, code);
         assert!(body.contains("DOCKER_BUILDKIT=0"), "{request}: {body}");
@@ -119,7 +119,7 @@ pub fn networks_are_found_by_their_ids(world: &World) {
         &format!("mkdir /tmp/in-network; cd /tmp/in-network; {dockerfile}; tar -cf context.tar Dockerfile"),
     );
     let build =
-        format!("POST '/build?t=in-network&networkmode={id}' --data-binary @/tmp/in-network/context.tar");
+        format!("POST /build?t=in-network&networkmode={id} --data-binary @/tmp/in-network/context.tar");
     let output = expect(world, 0, &build, 200);
     assert!(output.contains("inet 10.94.0."), "{output}");
 

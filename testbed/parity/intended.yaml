@@ -207,6 +207,7 @@
   differences: |
     generated/* warnings: [*this release*] != []
     generated/* warnings: [*priority*] != []
+    generated/service#*protocol='SCTP' warnings: [*SCTP is not forwarded*] != []
     generated/ingress#* warnings: [*already belongs*] != []
     kinds/csi-* warnings: [*nothing mounts*] != []
 
@@ -300,6 +301,7 @@
     generated/autoscaler*scaleTargetRef*{* status: 20* != 422
     generated/service#*.nodePort=* status: 20* != 422
     generated/claim#*:spec.resources.requests=* status: 200 != 422
+    generated/storage-class#create:allowedTopologies=[null] status: 201 != 422
     generated/pod#*:spec.terminationGracePeriodSeconds=* status: 200 != 422
 
 - reason: Earlier releases accepted these, so skein warns that they have no effect or that the pod cannot start.

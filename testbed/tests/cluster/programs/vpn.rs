@@ -20,6 +20,8 @@ const CLIENT_ADDRESS: &str = "10.99.0.1";
 const SERVER_ADDRESS: &str = "10.99.0.2";
 /// A host that only the VPN's server reaches.
 const BEHIND_VPN: &str = "198.51.100.7";
+/// Far below the interval of the agent's full passes, which would hide a change that it has missed.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy)]
 enum Program {
@@ -159,6 +161,14 @@ fn pod_fetches(world: &World, url: &str) -> Result<(), String> {
     if output == "hello\n" { Ok(()) } else { Err(output) }
 }
 
+/// After repeated changes by another program, the agent delays its repair by up to a second.
+fn expect_network_is_repaired(world: &World) {
+    let matches_state = || (try_sh(world, 0, "skein net check").0 == 0).then_some(());
+    let _ = clock::poll_with_back_off(REPAIR_TIMEOUT, matches_state);
+
+    expect_exit(world, 0, "skein net check", 0, "");
+}
+
 /// The VPN takes all traffic of host1, and is started and restarted under requests to a pod on host2.
 fn node_works_beside(program: Program, name: &str) {
     let world = &World::without_agents(3, name);
@@ -199,7 +209,7 @@ fn node_works_beside(program: Program, name: &str) {
     });
 
     traffic::assert_none_failed(&attempts, started);
-    expect_exit(world, 0, "skein net check", 0, "");
+    expect_network_is_repaired(world);
     assert_eq!(moves(world, 0), [""; 0]);
 }
 

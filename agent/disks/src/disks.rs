@@ -3,6 +3,7 @@
 //! Under disk pressure it deletes unused data, and has waiting pods recreated on other nodes. The store
 //! monitors its own disk (`agent_cluster::store`). [`pinned`] protects the images of containers from that collection.
 
+mod between_builds;
 pub mod deleted_logs;
 pub mod garbage;
 pub mod holdings;
@@ -29,6 +30,7 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use crate::images::Images;
+pub use between_builds::begin_build;
 use garbage::{Outcome, Scope};
 use holdings::Holdings;
 pub use space::{Resource, Supply, reserve_and_free, shortage_message};
@@ -157,6 +159,7 @@ impl Monitor {
                 self.collect_if_due(Scope::LowSpace).await;
             } else {
                 self.last_collection = None;
+                *self.images.deferred_collection.lock() = None;
             }
             return;
         };
@@ -182,6 +185,7 @@ impl Monitor {
         self.image_changes.mark_unchanged();
         let outcome = garbage::collect(&self.runtime, &self.images, scope).await;
         self.last_collection = (outcome != Outcome::Deferred).then_some((scope, 0));
+        *self.images.deferred_collection.lock() = (outcome == Outcome::Deferred).then_some(scope);
 
         if outcome != Outcome::Deferred && !self.holdings.is_empty() {
             self.read_holdings().await;

@@ -34,6 +34,8 @@ use images::{Digest, ImageStore, UnpackError};
 use raft_store::View;
 use serde_json::json;
 
+use crate::disks::garbage::Scope;
+
 pub use agent_objects::objects::image_records::{has_digest, object_names};
 
 /// The repository of untagged images.
@@ -231,7 +233,9 @@ pub struct Images {
     pub catalog: catalog::Catalog,
     pub digest_cache: images::build::DigestCache,
     /// Shared by builds, whose blobs are not recorded yet, and held exclusively by garbage collection.
-    pub build_lock: tokio::sync::RwLock<()>,
+    pub(crate) build_lock: tokio::sync::RwLock<()>,
+    /// The collection that low disk space calls for, while a build prevents it.
+    pub(crate) deferred_collection: parking_lot::Mutex<Option<Scope>>,
     /// One garbage collection at a time.
     pub(crate) collection_lock: tokio::sync::Mutex<()>,
     pub collection_health: parking_lot::Mutex<collection_health::CollectionHealth>,
@@ -251,6 +255,7 @@ impl Images {
             digest_cache: Default::default(),
             incoming: Default::default(),
             build_lock: Default::default(),
+            deferred_collection: Default::default(),
             collection_lock: Default::default(),
             collection_health: Default::default(),
         }

@@ -13,6 +13,7 @@ use std::io;
 use std::sync::Arc;
 
 use agent_cluster::clock;
+use agent_disks::disks::begin_build;
 use agent_disks::images::{
     ImageError, Images, UNTAGGED, build_cache, copies, find, parse_name, platforms, pulls,
 };
@@ -50,7 +51,7 @@ pub async fn run(
     lines: Sender<Bytes>,
 ) -> Result<BuiltImage, LineError> {
     let build_error = |error: &dyn std::fmt::Display| LineError { line: 0, message: error.to_string() };
-    let _building = builder.images.build_lock.read().await;
+    let _building = begin_build(&builder.runtime, &builder.images).await;
 
     // Files that are exported need no image, unless it was given a name.
     let should_record = request.options.export.is_none() || !request.tags.is_empty();

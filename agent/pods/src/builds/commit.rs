@@ -5,9 +5,11 @@
 
 use std::fs::File;
 use std::io;
+use std::sync::Arc;
 
 use agent_cluster::clock;
 use agent_cluster::mesh::wire::{MAX_FRAME_BYTES, Response};
+use agent_disks::disks::begin_build;
 use agent_disks::images::Images;
 use api::skein_v1::CommitRequest;
 use api::typed::{Container, Pod};
@@ -19,6 +21,8 @@ use runtime::ids::{ContainerName, PodUid};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::Builder;
+
 /// A client's request with the pod that it names, as it is sent to the pod's node.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -28,7 +32,7 @@ pub struct PodCommit {
     pub request: CommitRequest,
 }
 
-pub async fn commit(runtime: &Runtime, images: &Images, request: &[u8]) -> Response {
+pub async fn commit(runtime: &Arc<Runtime>, images: &Arc<Images>, request: &[u8]) -> Response {
     let creation = async { create_image(runtime, images, serde_json::from_slice(request)?).await };
     match creation.await {
         Ok(id) => Response::Committed(id.to_string()),
@@ -59,11 +63,11 @@ fn parse_ids(uid: &str, container: &str) -> io::Result<(PodUid, ContainerName)> 
 }
 
 async fn create_image(
-    runtime: &Runtime,
-    images: &Images,
+    runtime: &Arc<Runtime>,
+    images: &Arc<Images>,
     PodCommit { pod, request }: PodCommit,
 ) -> io::Result<Digest> {
-    let _building = images.build_lock.read().await;
+    let _building = begin_build(runtime, images).await;
     let pod = Object(pod);
     let store = images.store.clone();
     let (uid, name) = parse_ids(pod.uid(), &request.container)?;
@@ -85,8 +89,9 @@ async fn create_image(
 }
 
 /// Creates an image whose only layer is the archive.
-pub async fn import(images: &Images, archive: File, request: CommitRequest) -> io::Result<Digest> {
-    let _building = images.build_lock.read().await;
+pub async fn import(builder: &Builder, archive: File, request: CommitRequest) -> io::Result<Digest> {
+    let Builder { images, runtime, .. } = builder;
+    let _building = begin_build(runtime, images).await;
     let store = images.store.clone();
     let CommitRequest { tag, message, changes, .. } = request;
 

@@ -6,6 +6,7 @@ use testbed::soak::{DiskSize, replace_disk};
 
 use super::{build, deployment_of, roll_out, wait_for_rollout};
 use crate::support::shell::{expect_exit, expect_success, sh, try_sh, until_prints};
+use crate::support::waits::until_program_is_loaded;
 use crate::support::world::World;
 
 /// Its tenth, 200 MiB, is the reserve.
@@ -82,6 +83,28 @@ fn warning_comes_first_and_its_remedy_ends_the_pressure() {
 
     world.until("the pressure ends", || !sh(world, 0, "skein describe node host1").contains("disk-pressure"));
     expect_rollback(world, "", 4);
+}
+
+#[test]
+fn low_disk_is_relieved_between_consecutive_builds() {
+    let world = &cluster(1, "consecutive");
+    let large_blobs = || sh(world, 0, "find /var/lib/skein/blobs -size +25M").lines().count();
+    build(world, "removed:1", "head -c 30000000 /dev/urandom >/ballast");
+
+    // Each build lasts until its step is killed.
+    let builds = "for seconds in 7001 7002; do \
+        printf 'FROM small:1\\nRUN exec sleep %s\\n' $seconds | skein build -f - /srv/empty; done";
+    let _builds = world.host(0).command(["sh", "-c", builds]).spawn().unwrap();
+    let first_step = until_program_is_loaded(world, 0, "sleep 7001");
+
+    sh(world, 0, "skein rmi removed:1");
+    leave_free(world, 0, 300);
+    until_prints(world, "skein why node/host1", "DiskFilling");
+    assert_eq!(large_blobs(), 1, "nothing is deleted during a build");
+
+    sh(world, 0, &format!("kill -KILL {first_step}"));
+    until_program_is_loaded(world, 0, "sleep 7002");
+    assert_eq!(large_blobs(), 0, "the second build has begun with the removed image's data on the disk");
 }
 
 #[test]

@@ -37,7 +37,7 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
         check_tag(tag)?;
     }
 
-    let import = async { commit::import(&call.server.images, File::open(&upload.0)?, settings).await };
+    let import = async { commit::import(&call.server.builder, File::open(&upload.0)?, settings).await };
     let id = import.await.map_err(|error| invalid(format!("cannot import the archive: {error}")))?;
 
     Ok(http::text(200, "application/json", format!("{}\r\n", json!({"status": id.to_string()})).into()))

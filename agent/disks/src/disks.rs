@@ -29,7 +29,7 @@ use runtime::Runtime;
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::images::Images;
+use crate::images::{Images, Urgency};
 pub use between_builds::begin_build;
 use garbage::{Outcome, Scope};
 use holdings::Holdings;
@@ -156,7 +156,7 @@ impl Monitor {
             self.images.collection_health.lock().pressure_ended();
 
             if self.state.warning.is_some() {
-                self.collect_if_due(Scope::LowSpace).await;
+                self.collect_if_due(Urgency::LowSpace).await;
             } else {
                 self.last_collection = None;
                 *self.images.deferred_collection.lock() = None;
@@ -165,14 +165,15 @@ impl Monitor {
         };
 
         deleted_logs::erase_all(&self.runtime).await;
-        self.collect_if_due(Scope::Pressure).await;
+        self.collect_if_due(Urgency::Pressure).await;
 
         let Images { cluster, objects, .. } = &*self.images;
         self.checks_by_waiting_pod =
             handle_waiting_pods(cluster, objects, &self.checks_by_waiting_pod, &reason).await;
     }
 
-    async fn collect_if_due(&mut self, scope: Scope) {
+    async fn collect_if_due(&mut self, urgency: Urgency) {
+        let scope = Scope::from(urgency);
         if let Some((last_scope, checks)) = &mut self.last_collection
             && *last_scope == scope
             && *checks + 1 < CHECKS_PER_COLLECTION
@@ -185,7 +186,7 @@ impl Monitor {
         self.image_changes.mark_unchanged();
         let outcome = garbage::collect(&self.runtime, &self.images, scope).await;
         self.last_collection = (outcome != Outcome::Deferred).then_some((scope, 0));
-        *self.images.deferred_collection.lock() = (outcome == Outcome::Deferred).then_some(scope);
+        *self.images.deferred_collection.lock() = (outcome == Outcome::Deferred).then_some(urgency);
 
         if outcome != Outcome::Deferred && !self.holdings.is_empty() {
             self.read_holdings().await;

@@ -34,8 +34,6 @@ use images::{Digest, ImageStore, UnpackError};
 use raft_store::View;
 use serde_json::json;
 
-use crate::disks::garbage::Scope;
-
 pub use agent_objects::objects::image_records::{has_digest, object_names};
 
 /// The repository of untagged images.
@@ -220,6 +218,13 @@ pub fn parse_digest(text: &str) -> Result<Digest, ImageError> {
     serde_json::from_value(json!(text)).map_err(|error| ImageError::Corrupted(error.to_string()))
 }
 
+/// Why a garbage collection cannot wait for its usual time.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Urgency {
+    LowSpace,
+    Pressure,
+}
+
 /// This node's image store, and its access to the images of other nodes and registries.
 pub struct Images {
     pub cluster: Arc<Cluster>,
@@ -235,7 +240,7 @@ pub struct Images {
     /// Shared by builds, whose blobs are not recorded yet, and held exclusively by garbage collection.
     pub(crate) build_lock: tokio::sync::RwLock<()>,
     /// The collection that low disk space calls for, while a build prevents it.
-    pub(crate) deferred_collection: parking_lot::Mutex<Option<Scope>>,
+    pub(crate) deferred_collection: parking_lot::Mutex<Option<Urgency>>,
     /// One garbage collection at a time.
     pub(crate) collection_lock: tokio::sync::Mutex<()>,
     pub collection_health: parking_lot::Mutex<collection_health::CollectionHealth>,

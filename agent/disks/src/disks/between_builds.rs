@@ -8,12 +8,21 @@ use agent_cluster::clock;
 use runtime::Runtime;
 use tokio::sync::RwLockReadGuard;
 
-use super::garbage;
-use crate::images::Images;
+use super::garbage::{self, Scope};
+use crate::images::{Images, Urgency};
+
+impl From<Urgency> for Scope {
+    fn from(urgency: Urgency) -> Scope {
+        match urgency {
+            Urgency::LowSpace => Scope::LowSpace,
+            Urgency::Pressure => Scope::Pressure,
+        }
+    }
+}
 
 /// Keeps collections away until the guard is dropped. It never waits for other builds.
 pub async fn begin_build<'a>(runtime: &Arc<Runtime>, images: &'a Arc<Images>) -> RwLockReadGuard<'a, ()> {
-    let deferred_scope = images.deferred_collection.lock().take();
+    let deferred_scope = images.deferred_collection.lock().take().map(Scope::from);
 
     if let Some(scope) = deferred_scope {
         let runtime = runtime.clone();

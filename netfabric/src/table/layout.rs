@@ -539,9 +539,12 @@ fn source(desired: &Desired) -> Vec<String> {
         rules.push(format!(r#"oifname "skp*" ip saddr 127.0.0.0/8 ip daddr {cidr} snat ip to {overlay}"#));
     }
 
-    rules.push(format!(
-        r#"ip saddr {cidrs} ip daddr != {cidrs} oifname != "skp*" oifname != "skx*" oifname != "lo" masquerade"#
-    ));
+    let leaves_cluster = r#"oifname != "skp*" oifname != "skx*" oifname != "lo""#;
+    rules.push(format!("ip saddr {cidrs} ip daddr != {cidrs} {leaves_cluster} masquerade"));
+
+    // A VPN that starts can divert a first packet. If that were tracked, its retries would enter the overlay
+    // without source NAT, and the peer would drop them as spoofed.
+    rules.push(format!("ip daddr {cidrs} {leaves_cluster} drop"));
 
     rules
 }

@@ -4,6 +4,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::json;
 use testbed::clock;
 use testbed::formation::{Formation, init_command};
@@ -20,6 +22,7 @@ const CLIENT_ADDRESS: &str = "10.99.0.1";
 const SERVER_ADDRESS: &str = "10.99.0.2";
 /// A host that only the VPN's server reaches.
 const BEHIND_VPN: &str = "198.51.100.7";
+const SERVICE_RANGE: &str = "10.43.0.0/16";
 /// Far below the interval of the agent's full passes, which would hide a change that it has missed.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -169,19 +172,39 @@ fn expect_network_is_repaired(world: &World) {
     expect_exit(world, 0, "skein net check", 0, "");
 }
 
-/// The VPN takes all traffic of host1, and is started and restarted under requests to a pod on host2.
-fn node_works_beside(program: Program, name: &str) {
-    let world = &World::without_agents(3, name);
+/// Two nodes, and a third host for the VPN's server.
+fn cluster_beside_server(name: &str) -> World {
+    let world = World::without_agents(3, name);
     let nodes = &world.testbed.hosts()[..2];
     world.start_agents(nodes).unwrap();
     world.init_and_join(nodes, &init_command()).unwrap();
     world.load_image(0);
 
+    world
+}
+
+/// Starts a web server on host2. Returns a request to host1's NodePort, and one from host1 to the ClusterIP.
+fn requests_through_host1(world: &World) -> [Request<'_>; 2] {
     start_server(world, "web", "web", 1);
-    start_client_pod(world);
     let service: SocketAddr = format!("{}:80", expose(world, "web", "NodePort")).parse().unwrap();
     let node_port = &world.get(0, "service", "web")["spec"]["ports"][0]["nodePort"];
     let published: SocketAddr = format!("{}:{node_port}", world.host(0).address()).parse().unwrap();
+
+    let from_node = move || world.host(0).connect(service, Duration::from_secs(60)).unwrap();
+    [traffic::from_outside(world, published, "web"), Box::new(move || traffic::get(from_node(), "web"))]
+}
+
+/// The number of host1's open connections to a ClusterIP that have the tunnel's address as their source.
+fn connections_from_tunnel(world: &World) -> usize {
+    let list = format!("ss -Htn state syn-sent state established src {CLIENT_ADDRESS} dst {SERVICE_RANGE}");
+    sh(world, CLIENT, &list).lines().count()
+}
+
+/// The VPN takes all traffic of host1, and is started and restarted under requests to a pod on host2.
+fn node_works_beside(program: Program, name: &str) {
+    let world = &cluster_beside_server(name);
+    let requests = requests_through_host1(world);
+    start_client_pod(world);
 
     sh(world, 2, &format!("ip address add {BEHIND_VPN}/32 dev lo && echo hello >/srv/index.html"));
     let _remote_server =
@@ -189,10 +212,6 @@ fn node_works_beside(program: Program, name: &str) {
     let until_pods_take_the_vpn =
         || world.until("a pod reaches a host behind the VPN", || pod_fetches(world, BEHIND_VPN).is_ok());
 
-    let requests: [Request<'_>; 2] = [
-        traffic::from_outside(world, published, "web"),
-        Box::new(|| traffic::get(world.host(0).connect(service, Duration::from_secs(60)).unwrap(), "web")),
-    ];
     let started = clock::now();
     let (attempts, ()) = traffic::during(world, &requests, || {
         let vpn = Vpn::connect(world, program, Scope::Everything);
@@ -200,6 +219,9 @@ fn node_works_beside(program: Program, name: &str) {
 
         for _ in 0..2 {
             assert_eq!(pod_fetches(world, "web"), Ok(()));
+
+            // A connection that began as the VPN started has its address, and cannot outlive that.
+            world.until("no request has the tunnel's address", || connections_from_tunnel(world) == 0);
             vpn.stop_client();
             assert_eq!(pod_fetches(world, "web"), Ok(()));
 
@@ -249,6 +271,29 @@ fn node_works_beside_wg_quick() {
 #[test]
 fn node_works_beside_openvpn() {
     node_works_beside(Program::OpenVpn, "beside-openvpn");
+}
+
+/// The agent is frozen, to prolong the gap between the VPN's routing rule and its own.
+#[test]
+fn connections_that_a_new_vpn_diverted_are_only_delayed() {
+    let world = &cluster_beside_server("diverted");
+    let requests = requests_through_host1(world);
+    Vpn::connect(world, Program::OpenVpn, Scope::Server);
+
+    let host = world.host(CLIENT);
+    let agent = Pid::from_raw(host.machine_pid(host.agent_pid().unwrap().unwrap()).unwrap().unwrap());
+
+    let started = clock::now();
+    let (attempts, ()) = traffic::during(world, &requests, || {
+        kill(agent, Signal::SIGSTOP).unwrap();
+        sh(world, CLIENT, "ip route add 10.42.0.0/15 dev vpn0 table 52 && ip rule add pref 5270 lookup 52");
+
+        // The requests alternate, so one to the NodePort lies between these.
+        world.until("requests are diverted", || connections_from_tunnel(world) >= 2);
+        kill(agent, Signal::SIGCONT).unwrap();
+    });
+
+    traffic::assert_none_failed(&attempts, started);
 }
 
 #[test]

@@ -3,13 +3,17 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustls::{ClientConnection, StreamOwned};
 use serde_json::Value;
 use testbed::bench::store::skein;
+use testbed::clock;
 
 use crate::support::world::World;
+
+/// The server closes a connection that has not authenticated after 30 seconds.
+const ANONYMOUS_REUSE: Duration = Duration::from_secs(10);
 
 pub struct ApiClient<'a> {
     world: &'a World,
@@ -18,6 +22,7 @@ pub struct ApiClient<'a> {
     /// Whole lines, sent with every request.
     pub headers: String,
     stream: Option<BufReader<StreamOwned<ClientConnection, TcpStream>>>,
+    connected_at: Instant,
 }
 
 impl<'a> ApiClient<'a> {
@@ -28,12 +33,18 @@ impl<'a> ApiClient<'a> {
         tls.alpn_protocols.clear();
         let address = SocketAddr::new(world.host(host).address().into(), access.port);
         let headers = token.map(|token| format!("authorization: Bearer {token}\r\n")).unwrap_or_default();
-        ApiClient { world, address, tls: Arc::new(tls), headers, stream: None }
+        ApiClient { world, address, tls: Arc::new(tls), headers, stream: None, connected_at: clock::now() }
     }
 
     /// The status, and the body unless it is streamed. `Null` sends no body.
     pub fn send(&mut self, method: &str, path: &str, body: &Value) -> (u16, Value) {
+        let is_anonymous = !self.headers.contains("authorization:");
+        if is_anonymous && self.connected_at.elapsed() > ANONYMOUS_REUSE {
+            self.stream = None;
+        }
+
         let mut stream = self.stream.take().unwrap_or_else(|| {
+            self.connected_at = clock::now();
             let socket = self.world.testbed.outside().connect(self.address, Duration::from_secs(30)).unwrap();
             socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
             let tls = ClientConnection::new(self.tls.clone(), "skein".try_into().unwrap()).unwrap();

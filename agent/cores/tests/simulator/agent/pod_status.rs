@@ -19,8 +19,14 @@ pub fn is_lost(pod: &Object, facts: &ObservedPod) -> bool {
         && reported_status(pod, CONTAINER).state().running().exists()
 }
 
-/// The pod with its new status. `None` if that is unchanged.
-pub fn updated(pod: &Object, facts: &ObservedPod, address: Option<&str>, now: Timestamp) -> Option<Object> {
+/// The pod with its new status. `None` if that is unchanged. The stored pod may be newer than the generation that the plan has seen.
+pub fn updated(
+    pod: &Object,
+    observed_generation: i64,
+    facts: &ObservedPod,
+    address: Option<&str>,
+    now: Timestamp,
+) -> Option<Object> {
     if Pod::of(pod).has_ended() {
         return None;
     }
@@ -60,7 +66,7 @@ pub fn updated(pod: &Object, facts: &ObservedPod, address: Option<&str>, now: Ti
 
     let mut status = json!({
         "phase": phase, "containerStatuses": [container], "conditions": conditions(pod, is_running, now),
-        "observedGeneration": pod.generation(),
+        "observedGeneration": observed_generation,
         "startTime": pod.0["status"].get("startTime").cloned().unwrap_or_else(|| json!(rfc3339(now))),
     });
     if let Some(address) = address {

@@ -225,7 +225,7 @@ impl PodTask {
             if stored.uid() != self.uid {
                 return None;
             }
-            pod_status::updated(stored, facts, address.as_deref(), agent.agreed_time())
+            pod_status::updated(stored, pod.generation(), facts, address.as_deref(), agent.agreed_time())
         };
 
         let Some(updated) = with_status(pod) else { return true };

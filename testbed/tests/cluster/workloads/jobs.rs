@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use testbed::KillMode;
 
 use crate::support::cases::{cases, run_in_order};
+use crate::support::shell::srv_file;
 use crate::support::world::World;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -77,6 +78,7 @@ fn pods_are_counted_once() {
 
     run_in_order(cases![
         deleted_finished_pods_still_count(world),
+        pod_deleted_during_its_start_is_replaced_after_its_exit(world),
         drained_pods_count_once(world, world.host(2).name()),
         pods_of_a_killed_node_count_once(world, 1),
     ]);
@@ -101,6 +103,35 @@ fn deleted_finished_pods_still_count(world: &World) {
     });
 
     assert_eq!((pod_counts(world, "short"), deleted_names.len()), ([4, 0, 0], 4));
+}
+
+/// The hook prolongs the start, during which the process already runs.
+fn pod_deleted_during_its_start_is_replaced_after_its_exit(world: &World) {
+    let line = "trap 'sleep 2; echo stop >>/srv/runs; exit 1' TERM; echo start >>/srv/runs; sleep 600 & wait";
+    let mut job = job("starting", line, world.host(0).name(), json!({"podReplacementPolicy": "Failed"}));
+    let spec = &mut job["spec"]["template"]["spec"];
+    spec["terminationGracePeriodSeconds"] = json!(60);
+    spec["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
+    spec["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
+    spec["containers"][0]["lifecycle"] = json!({"postStart": {"exec": {"command": ["sleep", "600"]}}});
+
+    world.apply(0, &job);
+    world.until("its process runs", || srv_file(world, 0, "runs") == "start\n");
+
+    let name = &world.pod_names(0, "starting")[0];
+    let events = world.api(0).watch(&format!("{PODS}?watch=1&fieldSelector=metadata.name={name}")).unwrap();
+    world.api(0).delete(&format!("{PODS}/{name}")).unwrap();
+
+    // The Job takes a waiting container for a stopped one, once the node has observed the deletion.
+    let mut statuses = events.map(|event| event["object"]["status"].clone());
+    let status = statuses.find(|status| status["observedGeneration"] == 2).unwrap();
+    assert_eq!(status["containerStatuses"][0]["state"]["waiting"], Value::Null);
+
+    world.until("it has been replaced", || srv_file(world, 0, "runs").lines().count() == 3);
+    assert_eq!(srv_file(world, 0, "runs"), "start\nstop\nstart\n");
+
+    world.run(0, &["skein", "delete", "job/starting"]);
+    world.until("its pods are gone", || world.pod_names(0, "starting").is_empty());
 }
 
 fn drained_pods_count_once(world: &World, node: &str) {

@@ -130,7 +130,14 @@ impl PodTask {
             is_clock_trusted: clock::verdict() == Verdict::Trusted,
         };
 
-        let status = status::of(&self.first_status.as_if_written(pod), &observed);
+        let mut status = status::of(&self.first_status.as_if_written(pod), &observed);
+
+        // A start in flight is not reported, although its process may run. A Job would replace the pod if the status
+        // showed the deletion as observed.
+        if pod.is_deleting() && !self.starts.is_idle() {
+            status["observedGeneration"] = Pod::of(pod).status().observed_generation().into();
+        }
+
         self.with_networks(pod, status)
     }
 

@@ -7,7 +7,7 @@ use agent_cluster::clock::comparison::Verdict;
 use agent_cluster::events::Report;
 use agent_cluster::store::{TransactError, read_object};
 use agent_cores::pods::plan::{self, ObservedPod};
-use api::typed::{Pod, PodPhase};
+use api::typed::{Pod, PodPhase, PodStatus};
 use api::{Object, containers, keys};
 use raft_store::{Entry, View};
 use runtime::state::PodState;
@@ -135,7 +135,8 @@ impl PodTask {
         // A start in flight is not reported, although its process may run. A Job would replace the pod if the status
         // showed the deletion as observed.
         if pod.is_deleting() && !self.starts.is_idle() {
-            status["observedGeneration"] = Pod::of(pod).status().observed_generation().into();
+            let last_observed = Pod::of(pod).status().observed_generation();
+            PodStatus::edit_json(&mut status).observed_generation().set(last_observed);
         }
 
         self.with_networks(pod, status)
